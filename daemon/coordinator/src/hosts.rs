@@ -9,6 +9,7 @@
 //! no repair moves anyway. The coordinator also accepts a replication factor that the hosts cannot separate.
 //!
 //! The directory has up to three replicas, or five if there are at least five nodes and the hosts can separate them.
+//! It keeps three if only then the [preferred zone](crate::zones) can hold its majority.
 //! Bootstrap does not check that separation, because every release must derive the same first voters. Later plans correct
 //! it.
 

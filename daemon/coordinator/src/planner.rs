@@ -25,7 +25,7 @@ use haystack_wire::message::plan::{Plan, PlanId, Purpose};
 use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use crate::health::Health;
-use crate::hosts::{SEPARATED_MIN, excess, labelled};
+use crate::hosts::{Host, SEPARATED_MIN, excess, labelled};
 use crate::machine::{DirectoryMachine, Proposal};
 use crate::placement::{directory_degree, separated_directory_degree};
 pub use balancing::{Balancing, Goal, Search};
@@ -120,9 +120,12 @@ fn present(survey: &Survey<'_>) -> Vec<Present> {
     let replicas = survey.places(&map.directory.replicas);
     let candidates = survey.directory_candidates(&replicas);
     let separated = separated_directory_degree(&candidates);
-    // Two nodes of the preferred zone are a majority of three replicas, but not of five.
-    let meets_quota = |degree| survey.quota.is_met(candidates.iter().copied(), degree);
-    let is_outvoted = !meets_quota(separated) && meets_quota(SEPARATED_MIN);
+    // Two hosts of the preferred zone are a majority of three replicas, but not of five. The directory must still survive as
+    // many failures as the partitions do.
+    let hosts: SortedMap<_, _> = candidates.iter().map(|info| (Host::of(info), *info)).collect();
+    let meets_quota = |degree| survey.quota.is_met(hosts.values().copied(), degree);
+    let is_outvoted =
+        map.degree as usize <= SEPARATED_MIN && !meets_quota(separated) && meets_quota(SEPARATED_MIN);
     let degree = if is_outvoted { SEPARATED_MIN } else { separated };
     let must_shrink = separated < directory_degree(candidates.len()) && excess(&survey.infos, &replicas) > 0
         || is_outvoted && survey.all_fit(replicas.iter());

@@ -213,8 +213,8 @@ pub(crate) static ALL: [Setting; 14] = [
         kind: Kind::Zones,
         level: Feature::PreferredZones.level(),
         home: Home::PreferredZones,
-        help: "Keep leaders, the coordinator and the Sentinel primary in the first of these zones that is healthy. With two \
-               zones, the first also gets each majority. By default, all zones are equal",
+        help: "Keep leaders, the coordinator and the Sentinel primary in the first of these zones that is healthy. The first \
+               needs room for a replica of all data, or for each majority if there are only two zones. By default, all zones are equal",
     },
 ];
 

@@ -115,6 +115,13 @@ impl LeaderBalancer {
             balanced_leaders(map, &self.healthy, &self.eligibility)
         };
         let mut leaders = SortedMap::from_iter(intended);
+        // The primary may be outside the preferred zone because that has no fit replica.
+        let is_fit = |node: &NodeId| self.healthy.contains(node) && !self.unfit.contains(node);
+        leaders.extend(self.eligibility.primary.filter(|(group, primary)| {
+            let fit =
+                Vec::from_iter(map.replicas_of(*group).unwrap_or_default().iter().copied().filter(is_fit));
+            self.eligibility.among(map, *group, &fit) == [*primary]
+        }));
         leaders.retain(|_, leader| !self.unfit.contains(leader));
         leaders.extend(self.pinned.clone());
         // A degraded group may not tolerate another failure during the election, so mere balance waits until all replicas are

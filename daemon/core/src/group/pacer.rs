@@ -10,8 +10,8 @@
 //! With the default budget, the rate is at least 512 KiB/s. A group that has all its voters keeps 8 MiB/s while
 //! `snapshot_rate` caps a move, so that move may not finish until the writes ease or the cap is raised.
 //!
-//! A voter in a less preferred zone than its leader's may fall behind instead. So may a copy to such a zone, while better
-//! zones have a majority of the voters. Otherwise the group may soon depend on that copy.
+//! A voter in a less preferred zone than its leader's falls behind instead, while a majority keeps up without it. So does a
+//! learner, if that majority lies in better zones than its own. Their copies may then not finish until the writes ease.
 //!
 //! A backup never slows writes. It fails instead, if they overwrite more unread data than its budget holds.
 
@@ -188,9 +188,11 @@ impl Pacer {
         let behind = || log.lags(now).filter(|lag| lag.needs_snapshot || lag.bytes > tolerated(lag));
         self.peers.retain(|node, _| behind().any(|lag| lag.node == *node));
         self.slow_voters.begin_review(now);
+        let keeps_up = |node: NodeId| replica.responds(node) && !behind().any(|lag| lag.node == node);
         let rates = behind().filter_map(|lag| {
-            let rate =
-                self.rate_for(now, replica, transfer, lag).filter(|_| !self.is_distant(replica, lag))?;
+            let rate = self
+                .rate_for(now, replica, transfer, lag)
+                .filter(|_| !self.is_distant(replica, lag, &keeps_up))?;
             let is_slow = lag.is_voter && rate < per_second(scale(replica), SLOW_VOTER_TIME);
             (!is_slow || self.slow_voters.may_limit(lag.node, !lag.needs_snapshot)).then_some(rate)
         });
@@ -201,11 +203,12 @@ impl Pacer {
     }
 
     /// Whether a peer falls behind instead of slowing writes down.
-    fn is_distant(&self, replica: &Replica, lag: Lag) -> bool {
+    fn is_distant(&self, replica: &Replica, lag: Lag, keeps_up: &dyn Fn(NodeId) -> bool) -> bool {
         let is_nearer = |node: &NodeId| self.ranks.get(node) < self.ranks.get(&lag.node);
-        let nearer = replica.replicas().iter().filter(|node| is_nearer(node) && replica.responds(**node));
+        let others =
+            replica.replicas().iter().filter(|node| keeps_up(**node) && (lag.is_voter || is_nearer(node)));
         is_nearer(&replica.me)
-            && (lag.is_voter && !lag.needs_snapshot || 2 * nearer.count() > replica.replicas().len())
+            && 2 * others.count() > replica.replicas().len()
             && !mutated!(replica, DistantReplicaPaces)
     }
 
