@@ -1,6 +1,7 @@
 //! The command line.
 
 mod admin;
+mod authority;
 mod backup;
 mod bug_report;
 mod cache;
@@ -41,6 +42,7 @@ pub(crate) use admin::{
     Abort, Config, ConfigCommand, How, Keep, Leave, Plans, Rebalance, Recover, Remove, Replace, RollingCheck,
     Set, SetCommand, Split, TransferLeader, Upgrade,
 };
+pub(crate) use authority::{Authority, AuthorityCommand};
 pub(crate) use backup::Backup;
 pub(crate) use bug_report::BugReport;
 pub(crate) use cache::{Cache, CacheCommand};
@@ -217,6 +219,8 @@ pub(crate) enum Command {
     Refresh(Bundle),
     /// Renew or replace this host's certificate for the Redis port
     Certificate(Certificate),
+    /// Replace the cluster's certificate authority (CA)
+    Authority(Authority),
     /// Create and rotate encryption keys
     Key(Key),
     /// Manage the users of the Redis port on all nodes
@@ -462,7 +466,8 @@ fn subcommands(message: &str) -> &'static [&'static str] {
         Some("cache") => &["add", "remove", "list"],
         Some("config") => &["get", "set"],
         Some("key") => &["new", "client", "rotate", "add", "use", "remove"],
-        Some("user") => &["add", "passwd", "revoke", "rights", "remove", "reset", "list"],
+        Some("user") => &["add", "passwd", "revoke", "rights", "remove", "reset", "save", "list"],
+        Some("authority") => &["add", "use", "retire"],
         Some("kubernetes") => &["init", "sidecar", "pre-stop"],
         Some("upgrade") => &["finalize"],
         Some("set") => &["replicas"],
@@ -471,7 +476,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
 }
 
 /// The flags that can be suggested for a mistyped one.
-const FLAGS: [&str; 53] = [
+const FLAGS: [&str; 54] = [
     "--connect",
     "--key-file",
     "--cluster",
@@ -516,6 +521,7 @@ const FLAGS: [&str; 53] = [
     "--overwrite",
     "--password-file",
     "--redis",
+    "--replace",
     "--announce",
     "--tls-cert",
     "--tls-key",
@@ -537,6 +543,7 @@ impl Command {
                 | Self::Bundle(_)
                 | Self::Refresh(_)
                 | Self::Certificate(_)
+                | Self::Authority(_)
                 | Self::Key(Key {
                     command: KeyCommand::New(_)
                         | KeyCommand::Client(_)

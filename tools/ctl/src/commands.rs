@@ -25,6 +25,7 @@ mod prefix;
 mod recover;
 mod restore;
 mod rolling;
+mod secret;
 mod shared;
 mod status;
 #[cfg(test)]
@@ -106,6 +107,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Bundle(asked) => init::bundle(asked, context),
         Command::Refresh(asked) => init::refresh(asked, context),
         Command::Certificate(asked) => init::certificate(asked, context),
+        Command::Authority(asked) => init::authority(&asked.command, context),
         Command::Key(asked) => key::key(&asked.command, context),
         Command::User(asked) => user::user(&asked.command, context),
         Command::Found(asked) => found::found(asked, context),

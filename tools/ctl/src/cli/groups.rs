@@ -32,7 +32,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Update, expire and lock keys",
         &["get", "put", "delete", "cas", "incr", "ttl", "expire", "persist", "txn", "list", "watch", "lock"],
     ),
-    ("Set up hosts", &["init", "install", "bundle", "certificate", "refresh", "kubernetes", "completions"]),
+    (
+        "Set up hosts",
+        &["init", "install", "bundle", "certificate", "authority", "refresh", "kubernetes", "completions"],
+    ),
     (
         "Inspect the cluster",
         &[

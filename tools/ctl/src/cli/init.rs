@@ -80,6 +80,10 @@ pub(crate) struct Install {
     /// The `cluster.bundle` from `init --redis` or `bundle`, or - for standard input
     #[structopt(value_name = "BUNDLE", parse(from_os_str))]
     pub(crate) bundle: PathBuf,
+    /// Replace this host's keys, users and CA with the bundle's, and reload its daemons. A host that has not joined the
+    /// cluster yet also takes the current members
+    #[structopt(long)]
+    pub(crate) replace: bool,
     /// Accept the data of an earlier installation on this host. Use this only if it belongs to the bundle's cluster
     #[structopt(long)]
     pub(crate) keep_data: bool,
@@ -98,7 +102,7 @@ pub(crate) struct Install {
     _options: Options,
 }
 
-/// Arguments of `bundle` and `refresh`.
+/// Arguments of `bundle`, and of the other commands that take only a config directory.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Bundle {
     /// Config directory

@@ -7,6 +7,7 @@ use haystack_wire::message::shared;
 use structopt::StructOpt;
 use structopt::clap::AppSettings;
 
+use super::init::Bundle;
 use super::{Options, Plain};
 
 /// Arguments of `user`.
@@ -35,6 +36,8 @@ pub(crate) enum UserCommand {
     Remove(Named),
     /// Forget all that these commands have set for a user, so that the hosts' files decide again
     Reset(Reset),
+    /// Write the current users to this host's users file, so that it holds no revoked password
+    Save(Bundle),
     /// List the users with their rights, and where each is defined
     List(Plain),
 }

@@ -1,5 +1,6 @@
 //! `init` and the other commands that write a host's config directory.
 
+mod authority;
 mod bundle;
 mod disk;
 pub(super) mod files;
@@ -9,10 +10,12 @@ mod layout;
 mod mandate;
 mod redis;
 mod refresh;
+mod replace;
 mod site;
 mod statements;
 mod successor;
 mod tls;
+mod users;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -35,12 +38,14 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::instances::{self, BACKUP_TEMPLATE, CONFIG_DIR};
 use crate::platform;
+pub(crate) use authority::authority;
 use files::{ADMIN_KEY, BACKUP, BOOTSTRAP, CLUSTER_KEY, CONFIG, Files};
 use host::own_address;
 pub(crate) use install::{certificate, install};
 use layout::{RESP_PORT, RESP_SENTINEL_PORT, shared_port};
 pub(crate) use refresh::{bundle, refresh};
 pub(crate) use successor::check_backup;
+pub(crate) use users::save_users;
 
 /// Writes the config and key files. Writes nothing if any of them already exists, except that the package's unmodified
 /// default config may be replaced.

@@ -3,7 +3,6 @@
 mod logins;
 
 use std::io::{self, IsTerminal as _};
-use std::path::Path;
 
 use bytes::Bytes;
 use haystack_password::Credential;
@@ -13,7 +12,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::ask::refused;
-use super::key::random;
+use super::init::save_users;
+use super::secret::{Secret, new_secret};
 use super::shared::{CATCHES_UP, Editor};
 use crate::cli::UserCommand;
 use crate::context::{Context, confirm, say};
@@ -95,6 +95,7 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
                 ))
             })
         }
+        UserCommand::Save(asked) => save_users(&asked.dir, context),
         UserCommand::List(_) => {
             let (mut editor, view) = Editor::open_with_view(context, Feature::SharedConfig)?;
             list(&editor.read()?, &Logins::gather(editor.connection(), &view), context)
@@ -211,31 +212,6 @@ fn without_password(mut user: User, is_newer: bool) -> Edited {
     }
     user.hashes.remove(is_newer.into());
     Ok((Some(user), format!("the {} password of {name} is revoked", if is_newer { "new" } else { "old" })))
-}
-
-pub(super) struct Secret {
-    clear: String,
-    pub(super) hash: String,
-    /// The same as `clear`, unless the operator has chosen it.
-    pub(super) token: Option<String>,
-}
-
-/// The password in this file, or else a new token.
-pub(super) fn new_secret(password_file: Option<&Path>) -> Result<Secret, Failure> {
-    let random = random()?;
-    let Some(file) = password_file else {
-        let token = haystack_password::token(random);
-        let hash = Credential::of_token(token.as_bytes()).to_string();
-        return Ok(Secret { clear: token.clone(), hash, token: Some(token) });
-    };
-    let password = haystack_password::read_file(file)
-        .map_err(|problem| Failure::usage(problem).prefixed("--password-file"))?;
-    let salt = *random.first_chunk().expect("a salt is shorter than a token");
-    Ok(Secret {
-        hash: Credential::of_password(password.as_bytes(), salt).to_string(),
-        clear: password,
-        token: None,
-    })
 }
 
 fn prefixes(texts: &[String]) -> Vec<Bytes> {

@@ -1,6 +1,7 @@
 //! Sets up hosts from a bundle, with a directory for each host.
 
 mod mandates;
+mod rotation;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -47,6 +48,7 @@ impl Hosts {
     fn files(&self, dir: &str) -> BTreeMap<String, String> {
         let entries = fs::read_dir(self.0.path().join(dir)).into_iter().flatten().flatten();
         entries
+            .filter(|it| !it.path().is_dir())
             .map(|it| (it.file_name().into_string().unwrap(), fs::read_to_string(it.path()).unwrap()))
             .collect()
     }
@@ -67,9 +69,14 @@ impl Hosts {
 
     /// Whether a client that trusts the first host's CA accepts the certificate of the host `dir` under this name.
     fn accepts(&self, dir: &str, name: &str) -> bool {
-        let [ca, own] = ["a/ca.crt", &format!("{dir}/redis.pem")]
-            .map(|path| CertificateDer::from_pem_slice(self.read(path).as_bytes()).unwrap());
-        let roots = [anchor_from_trusted_cert(&ca).unwrap()];
+        self.trusts(&self.read("a/ca.crt"), dir, name)
+    }
+
+    /// The same for a client that trusts the CAs in a PEM text.
+    fn trusts(&self, trusted: &str, dir: &str, name: &str) -> bool {
+        let own = CertificateDer::from_pem_slice(self.read(&format!("{dir}/redis.pem")).as_bytes()).unwrap();
+        let trusted = Vec::from_iter(CertificateDer::pem_slice_iter(trusted.as_bytes()).map(Result::unwrap));
+        let roots = Vec::from_iter(trusted.iter().map(|ca| anchor_from_trusted_cert(ca).unwrap()));
         let own = EndEntityCert::try_from(&own).unwrap();
         let now = UnixTime::now();
         let usage = KeyUsage::server_auth();

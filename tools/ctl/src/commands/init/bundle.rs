@@ -22,7 +22,7 @@ const ABOUT: &str =
 /// The files that earlier releases would reject.
 const EXTRA_FILES: [&str; 2] = [BACKUP, BOOTSTRAP];
 /// The settings that describe one host, and would be wrong on the next.
-const HOST_SETTINGS: [&str; 5] = ["name", "advertise", "resp_announce", "zone", "host"];
+pub(super) const HOST_SETTINGS: [&str; 5] = ["name", "advertise", "resp_announce", "zone", "host"];
 
 /// Files by name. The names are fixed, so a bundle cannot write anywhere else.
 pub(super) struct Bundle(BTreeMap<String, String>);

@@ -88,6 +88,22 @@ fn former_cluster(parent: &Path) -> Option<String> {
     Some(format!("systemctl stop {unit} && rm -r {}", parent.join(all).display()))
 }
 
+/// Replacing a link would detach the file from whatever manages its target.
+pub(super) fn check_no_links<'a>(
+    dir: &Path,
+    names: impl IntoIterator<Item = &'a str>,
+) -> Result<(), Failure> {
+    let links = Vec::from_iter(names.into_iter().filter(|name| dir.join(name).is_symlink()));
+    if links.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "cannot replace a symbolic link ({} in {}); nothing was written. Change its target, or put a copy in its place",
+        links.join(", "),
+        dir.display()
+    )))
+}
+
 pub(super) fn read(path: &Path) -> Result<String, Failure> {
     haystack_input::text::read_file(path).map_err(|error| cannot("read", path, &error))
 }

@@ -14,15 +14,15 @@ use super::files::{
 };
 use super::host::{Host, own_entry, without_ports};
 use super::tls::{Authority, Identity, subject_name};
-use super::{disk, mandate, report, site, start_command, unit};
+use super::{disk, mandate, refresh, replace, report, site, start_command, unit};
 use crate::cli::{Certificate, Install};
 use crate::clock::unix_ms;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::instances::Config;
+use crate::instances::{self, Config};
 
-/// Writes the files that this host lacks. In existing ones it changes only what `--zone` and `--metrics` ask for,
-/// so repeating it is harmless.
+/// Writes the files that this host lacks. In existing ones it changes only what `--replace`, `--zone` and `--metrics` ask
+/// for, so repeating it is harmless.
 ///
 /// # Errors
 /// If the bundle is invalid, the directory has files of another cluster, or a file cannot be written.
@@ -39,56 +39,118 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
         ));
     }
     let supplied = Identity::supplied(&asked.certificate)?;
-    let is_supplied = supplied.is_some();
-    let mut wanted = site::apply(&asked.site, files_of_host(&bundle, asked.announce.as_deref(), supplied)?)?;
+    let replaces = asked.replace && dir.exists();
+    let wanted = if replaces {
+        files_of_installed_host(asked, &bundle, supplied)?
+    } else {
+        files_of_host(&bundle, asked.announce.as_deref(), supplied)?
+    };
+    let mut wanted = site::apply(&asked.site, wanted)?;
 
-    let existing = |name: &str| files::is_taken(dir, name).then(|| files::read(&dir.join(name))).transpose();
+    let own_key = existing(dir, CLUSTER_KEY)?;
     // During a key rotation, one side has a second key.
-    let is_member = existing(CLUSTER_KEY)?.is_some_and(|own| share_a_key(&own, bundle.get(CLUSTER_KEY)));
-    // A single daemon and instances would compete for the same ports.
-    if let Some(name) = files::configs_in(dir).iter().find(|name| bundle.get(name).is_none()) {
-        return Err(files::in_the_way(dir, name));
+    let is_member = own_key.as_ref().is_some_and(|own| share_a_key(own, bundle.get(CLUSTER_KEY)));
+    check_layout(dir, &bundle)?;
+    if !replaces {
+        check_existing(asked, &bundle, &wanted, is_member)?;
     }
-    for (name, text) in &wanted {
-        match existing(name)? {
-            Some(own) if own != *text && !is_member && name != BACKUP => {
-                return Err(files::in_the_way(dir, name));
-            }
-            Some(own)
-                if bundle.configs().any(|(it, _)| it == name)
-                    && site::is_expected(&asked.site, &own, text) => {}
-            // Each issued certificate is different.
-            Some(own) if own != *text && (name != TLS || is_supplied || bundle.get(TLS).is_some()) => {
-                say(&format!(
-                    "warning: kept {}, which differs from the bundle's. To take that one, delete this file, repeat the \
-                     command, and reload the daemon",
-                    dir.join(name).display()
-                ));
-            }
-            _ => {}
-        }
-    }
-    if !is_member && !asked.keep_data {
+    if own_key.is_none() && !asked.keep_data {
         files::check_no_former_cluster(
             dir,
             ". If it was a node of this very cluster, add --keep-data instead",
         )?;
     }
+    let mut changed =
+        if replaces { replace::outdated_files(asked, &bundle, &wanted, is_member)? } else { Vec::new() };
     wanted.retain(|(name, _)| !files::is_taken(dir, name));
     create_with_mandate(asked, &bundle, is_member, &mut wanted)?;
-    if files::names(&wanted).any(is_config) {
+    let is_new = files::names(&wanted).any(is_config);
+    if is_new {
         disk::warn_if_small(dir);
     }
-    let changed = site::update(&asked.site, dir)?;
-    if !changed.is_empty() {
+    changed.extend(site::update(&asked.site, dir)?);
+    if changed.iter().any(|name| is_config(name)) {
+        // No majority depends on a host that has yet to join.
+        let is_outside = replaces && !mandate::has_joined(dir);
         say(&format!(
-            "a running daemon needs a restart for the new settings: haystackctl rolling-check --wait --host && systemctl \
-             restart {}",
+            "a running daemon needs a restart for the new settings: {}systemctl restart {}",
+            if is_outside { "" } else { "haystackctl rolling-check --wait --host && " },
             unit(bundle.get(CONFIG).is_none())
         ));
     }
+    if replaces {
+        let mut derived = Vec::new();
+        files::lock(dir).and_then(|_lock| refresh::follow_change(dir, &mut derived))?;
+        changed.extend(derived.into_iter().map(str::to_owned));
+        changed.sort();
+        changed.dedup();
+    }
     let (text, json) = files::written(dir, files::names(&wanted).chain(changed.iter().map(String::as_str)));
-    report(context, &format!("{text}\nThen run: {}", start_command(dir, bundle.get(CONFIG).is_none())), &json)
+    let when = if replaces && !is_new { "If the daemon is stopped," } else { "Then" };
+    report(
+        context,
+        &format!("{text}\n{when} run: {}", start_command(dir, bundle.get(CONFIG).is_none())),
+        &json,
+    )
+}
+
+/// Like [`files_of_host`], for an operator who does not repeat the flags of the first installation.
+fn files_of_installed_host(
+    asked: &Install,
+    bundle: &Bundle,
+    supplied: Option<Identity>,
+) -> Result<Files, Failure> {
+    let announced = instances::configs(&asked.dir).into_iter().find_map(|it| it.resp_announce);
+    let announce = asked.announce.clone().or_else(|| without_ports(announced.as_slice()).pop());
+    let is_bundled = supplied.is_none() && bundle.get(TLS).is_some();
+    files_of_host(bundle, announce.as_deref(), supplied).or_else(|failure| {
+        // Where each host has its own certificate, the bundle's does not name this one.
+        let served = files::read(&asked.dir.join(TLS)).ok().filter(|_| is_bundled);
+        let own = served.and_then(|text| Identity::parse(&text, &text).ok()).ok_or(failure)?;
+        files_of_host(bundle, announce.as_deref(), Some(own)).inspect(|_| say(replace::KEPT_CERTIFICATE))
+    })
+}
+
+fn existing(dir: &Path, name: &str) -> Result<Option<String>, Failure> {
+    files::is_taken(dir, name).then(|| files::read(&dir.join(name))).transpose()
+}
+
+/// Refuses configs that the bundle lacks. A single daemon and instances would compete for the same ports.
+fn check_layout(dir: &Path, bundle: &Bundle) -> Result<(), Failure> {
+    let mut surplus = files::configs_in(dir);
+    surplus.retain(|name| bundle.get(name).is_none());
+    let Some(first) = surplus.first() else { return Ok(()) };
+    Err(Failure::usage(format!(
+        "{} already exists, but the bundle has no such daemon; nothing was written. Move {} away, or use another --dir",
+        dir.join(first).display(),
+        surplus.join(", ")
+    )))
+}
+
+/// Refuses existing files that differ from the `wanted` ones, or on a member warns of them.
+fn check_existing(asked: &Install, bundle: &Bundle, wanted: &Files, is_member: bool) -> Result<(), Failure> {
+    let dir = &asked.dir;
+    // Each issued certificate is different.
+    let is_issued = asked.certificate.tls_cert.is_none() && bundle.get(TLS).is_none();
+    for (name, text) in wanted {
+        let Some(own) = existing(dir, name)?.filter(|own| own != text) else { continue };
+        if !is_member && name != BACKUP {
+            return Err(replace::refusal(dir, name));
+        }
+        if name == TLS && is_issued || is_config(name) && site::is_expected(&asked.site, &own, text) {
+            continue;
+        }
+        let remedy = if replace::covers(dir, name, &own, text) {
+            "repeat the command with --replace"
+        } else {
+            "delete this file, repeat the command, and reload the daemon"
+        };
+        say(&format!(
+            "warning: kept {}, which differs from the bundle's. To take that one, {remedy}",
+            dir.join(name).display()
+        ));
+    }
+    Ok(())
 }
 
 /// Writes the `wanted` files, to which it adds the host's mandate. Names the next command if the host has none.

@@ -17,7 +17,7 @@ use super::tls::{Authority, Identity, subject_name};
 use super::{create_cluster_files, mandate, report, site, start_command, summary};
 use crate::cli::Init;
 use crate::clock::unix_ms;
-use crate::commands::user::new_secret;
+use crate::commands::secret::new_secret;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::instances::Config;

@@ -24,7 +24,7 @@ use crate::{clock, state_dir};
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most rounds of one run. Later changes wait for the next.
 const ROUNDS_MAX: usize = 20;
-/// Exists from a renewal until the daemons have reloaded, so that the next run repeats a failed reload.
+/// Exists from a change until the daemons have reloaded, so that the next run repeats a failed reload.
 const RELOAD_PENDING: &str = ".reload";
 
 /// A step, which adds the names of the files that it writes.
@@ -55,7 +55,7 @@ pub(crate) fn refresh(asked: &cli::Bundle, context: &Context) -> Result<Exit, Fa
             break;
         }
     }
-    failures.extend(reload(dir).err());
+    failures.extend(files::lock(dir).and_then(|_lock| reload(dir)).err());
     written.sort_unstable();
     written.dedup();
     let (text, json) = files::written(dir, written.iter().copied());
@@ -74,8 +74,7 @@ pub(crate) fn bundle(asked: &cli::Bundle, context: &Context) -> Result<Exit, Fai
     let dir = &asked.dir;
     installed_configs(dir)?;
     let _lock = files::lock(dir)?;
-    founded(dir, &mut Vec::new())?;
-    members(dir, &mut Vec::new())?;
+    prepare_bundle(dir)?;
     let (bundle, notes) = Bundle::of_host(dir)?;
     notes.iter().for_each(|note| say(note));
     files::replace(dir, BUNDLE, &bundle.to_text())?;
@@ -90,7 +89,21 @@ pub(crate) fn bundle(asked: &cli::Bundle, context: &Context) -> Result<Exit, Fai
     )
 }
 
-fn update(
+/// Runs the steps that the bundle depends on.
+pub(super) fn prepare_bundle(dir: &Path) -> Result<(), Failure> {
+    founded(dir, &mut Vec::new())?;
+    members(dir, &mut Vec::new())
+}
+
+/// Brings the derived files and the daemons up to date, once a command has replaced secrets.
+pub(super) fn follow_change(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failure> {
+    keys(dir, written)?;
+    existing_bundle(dir, written)?;
+    reload(dir)
+}
+
+/// Writes a file unless it has this text already.
+pub(super) fn update(
     dir: &Path,
     name: &'static str,
     text: &str,
@@ -125,7 +138,7 @@ fn certificate(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failur
     let Some(renewed) = authority.renew(&served, Duration::from_millis(clock::unix_ms()))? else {
         return Ok(());
     };
-    files::replace(dir, RELOAD_PENDING, "")?;
+    request_reload(dir)?;
     update(dir, TLS, &renewed.to_pem(), written)
 }
 
@@ -172,8 +185,13 @@ fn existing_bundle(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Fa
     update(dir, BUNDLE, &Bundle::of_host(dir)?.0.to_text(), written)
 }
 
-/// Makes the running daemons serve a renewed certificate.
-fn reload(dir: &Path) -> Result<(), Failure> {
+/// Call this before changing a file that the daemons read.
+pub(super) fn request_reload(dir: &Path) -> Result<(), Failure> {
+    files::replace(dir, RELOAD_PENDING, "")
+}
+
+/// Reloads the running daemons, if that was requested. Without the lock, it could clear another command's request.
+pub(super) fn reload(dir: &Path) -> Result<(), Failure> {
     let marker = dir.join(RELOAD_PENDING);
     if !marker.exists() {
         return Ok(());
@@ -183,11 +201,11 @@ fn reload(dir: &Path) -> Result<(), Failure> {
         let words = ["try-reload-or-restart", "haystackd.service", "haystackd@*.service"];
         if !Command::new("systemctl").args(words).status().is_ok_and(|status| status.success()) {
             return Err(Failure::usage(
-                "the certificate is renewed, but a daemon did not reload: see `journalctl --unit 'haystackd*'`",
+                "the files are written, but a daemon did not reload: see `journalctl --unit 'haystackd*'`",
             ));
         }
     } else {
-        say("the certificate is renewed: send SIGHUP to the daemons");
+        say("send SIGHUP to the daemons, so that they read the new files");
     }
     fs::remove_file(&marker).map_err(|error| files::cannot("delete", &marker, &error))
 }

@@ -5,11 +5,12 @@ use std::path::Path;
 
 use haystack_status::END_ISOLATION;
 use haystack_wire::keys::KeyRing;
-use haystack_wire::message::shared::{SharedConfig, User};
+use haystack_wire::message::shared::SharedConfig;
 
 use super::bundle::Bundle;
 use super::files::{self, BACKUP, CA_CERT, CA_KEY, CLUSTER_KEY, Files, TLS, TLS_NAMES, USERS};
 use super::tls::{Identity, is_from_init};
+use super::users::{has_user, users_in_effect};
 use super::{layout, statements};
 use crate::backup_folder::{self, CONFIG_COPY};
 use crate::backup_settings::with_inherited_copy;
@@ -77,7 +78,7 @@ fn read_bundle(dir: &Path, shared: &SharedConfig) -> Result<Bundle, Failure> {
     let (bundle, _) = Bundle::of_host(dir)?;
     check_key(&dir.join(CLUSTER_KEY), bundle.get(CLUSTER_KEY).unwrap_or_default())?;
     let users = users_in_effect(bundle.get(USERS).unwrap_or_default(), shared);
-    if users.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')) {
+    if !has_user(&users) {
         return Err(Failure::usage(format!("{} has no user", dir.join(USERS).display())));
     }
     bundle.authority().map(|authority| authority.issue(vec!["localhost".to_owned()])).transpose()?;
@@ -116,50 +117,4 @@ fn backup_settings(old: &str) -> String {
 fn primary_key(text: &str) -> String {
     let primary = KeyRing::from_file_text(text).ok().and_then(|ring| ring.cluster_lines().next());
     primary.unwrap_or_else(|| text.to_owned())
-}
-
-/// The users file with the changes that `haystackctl user` had made, so that no daemon ever accepts a revoked password.
-fn users_in_effect(file: &str, shared: &SharedConfig) -> String {
-    let is_replaced = |line: &&str| {
-        line.split_whitespace()
-            .next()
-            .is_some_and(|name| shared.entry(name.trim_matches(['"', '\''])).is_some())
-    };
-    let kept = file.lines().filter(|line| !is_replaced(line)).map(str::to_owned);
-    kept.chain(shared.users.iter().filter_map(|entry| line(&entry.user))).map(|line| line + "\n").collect()
-}
-
-/// A line holds one password. If a user has two, `restore` adds the older one.
-fn line(user: &User) -> Option<String> {
-    let escape = |byte: &u8| match *byte {
-        byte if byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte) => char::from(byte).to_string(),
-        byte => format!("\\x{byte:02x}"),
-    };
-    let quote = |prefix: &bytes::Bytes| format!(" \"{}\"", prefix.iter().map(escape).collect::<String>());
-    let prefixes: String = user.prefixes.iter().filter(|prefix| !prefix.is_empty()).map(quote).collect();
-    Some(format!("{} {} {}{prefixes}", user.name, user.hashes.last()?, user.rights.to_words()))
-}
-
-#[cfg(test)]
-mod tests {
-    use haystack_wire::keys::Rights;
-    use haystack_wire::message::shared::UserEntry;
-
-    use super::*;
-
-    #[test]
-    fn changed_and_removed_users_do_not_return() {
-        let entry = |name: &str, hashes: &[&str]| {
-            let hashes = hashes.iter().map(|hash| (*hash).to_owned()).collect();
-            let user =
-                User { name: name.to_owned(), hashes, rights: Rights::ALL, prefixes: vec!["a #".into()] };
-            UserEntry { user, replaces: None }
-        };
-        let users = vec![entry("changed", &["H2", "H3"]), entry("removed", &[])];
-        let file = "# Users.\n changed H1 read\n\"removed\" H1 read\nkept H1 read\n";
-        assert_eq!(
-            users_in_effect(file, &SharedConfig { users, ..SharedConfig::default() }),
-            "# Users.\nkept H1 read\nchanged H3 read,write,admin \"a\\x20\\x23\"\n"
-        );
-    }
 }

@@ -35,7 +35,7 @@ const RENEWAL_DAYS: u32 = 365;
 const AUTHORITY_DAYS: u32 = 36_530;
 const AUTHORITY_NAME: &str = "stormy-haystack CA";
 
-/// The cluster's certificate authority, as PEM.
+/// The cluster's certificate authority, as PEM. During a rotation the texts have two entries, and the first key signs.
 pub(super) struct Authority {
     pub(super) certificate: String,
     pub(super) key: String,
@@ -43,8 +43,11 @@ pub(super) struct Authority {
 
 impl Authority {
     pub(super) fn generate() -> Result<Self, Failure> {
-        let key = generate_key()?;
-        let certificate = authority_params(&key).self_signed(&key).map_err(cannot_issue)?;
+        Self::of_key(&generate_key()?)
+    }
+
+    fn of_key(key: &KeyPair) -> Result<Self, Failure> {
+        let certificate = authority_params(key).self_signed(key).map_err(cannot_issue)?;
         Ok(Self {
             certificate: pem("CERTIFICATE", certificate.der()),
             key: pem("PRIVATE KEY", key.serialized_der()),
@@ -53,11 +56,6 @@ impl Authority {
 
     /// Issues a certificate with a new key for these host names and IP addresses.
     pub(super) fn issue(&self, names: Vec<String>) -> Result<Identity, Failure> {
-        let foreign = || {
-            Failure::usage(format!(
-                "{CA_CERT} and {CA_KEY} are not the pair that `haystackctl init` made: copy both from another host"
-            ))
-        };
         let signer = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(|_| foreign())?;
         let signer = KeyPair::try_from(&signer).map_err(|_| foreign())?;
         // Python 3.13 verifies strictly: it requires the key usage and the authority's key identifier.
@@ -84,25 +82,76 @@ impl Authority {
         if !is_plausible || !self.has_issued(served) || !is_due(served, now) {
             return Ok(None);
         }
-        let unreadable =
-            || Failure::usage("cannot read the certificate's names: run `haystackctl certificate`");
         self.issue(names(served).ok_or_else(unreadable)?).map(Some)
     }
 
-    /// Whether the first certificate in this PEM text names this authority as its issuer.
-    pub(super) fn has_issued(&self, text: &str) -> bool {
-        let compare = || {
-            let [own, other] =
-                [&self.certificate, text].map(|text| CertificateDer::from_pem_slice(text.as_bytes()));
-            let own = own.ok()?;
-            let other = other.ok()?;
-            Some(
-                EndEntityCert::try_from(&own).ok()?.subject()
-                    == EndEntityCert::try_from(&other).ok()?.issuer(),
-            )
-        };
-        compare() == Some(true)
+    /// A certificate with the names of both the `served` and the `wanted` one, unless the former has them all and is from
+    /// the signing key.
+    pub(super) fn take_over(&self, served: &str, wanted: &str) -> Result<Option<Identity>, Failure> {
+        let own = names(served).ok_or_else(unreadable)?;
+        let mut added = names(wanted).ok_or_else(unreadable)?;
+        added.retain(|name| !own.contains(name));
+        if added.is_empty() && self.pairs()?[0].has_issued(served) {
+            return Ok(None);
+        }
+        self.issue([own, added].concat()).map(Some)
     }
+
+    /// Each key with its certificate, beginning with the signing one. A later key gets a certificate if it has none.
+    pub(super) fn pairs(&self) -> Result<Vec<Self>, Failure> {
+        let mut pairs = Vec::new();
+        for key in PrivateKeyDer::pem_slice_iter(self.key.as_bytes()) {
+            let key = key.ok().and_then(|key| KeyPair::try_from(&key).ok()).ok_or_else(foreign)?;
+            let mut pair = Self::of_key(&key)?;
+            match self.certificates().find(|listed| is_issuer(listed, &pair.certificate)) {
+                Some(listed) => pair.certificate = listed,
+                None if pairs.is_empty() => return Err(foreign()),
+                None => {}
+            }
+            pairs.push(pair);
+        }
+        if pairs.is_empty() { Err(foreign()) } else { Ok(pairs) }
+    }
+
+    /// The certificates that belong to none of these pairs.
+    pub(super) fn others(&self, pairs: &[Self]) -> Vec<String> {
+        self.certificates().filter(|listed| !pairs.iter().any(|pair| pair.has_issued(listed))).collect()
+    }
+
+    fn certificates(&self) -> impl Iterator<Item = String> {
+        let all = CertificateDer::pem_slice_iter(self.certificate.as_bytes());
+        all.map_while(Result::ok).map(|der| pem("CERTIFICATE", &der))
+    }
+
+    /// Whether the first certificate in this PEM text is from this authority, before or after its rotation.
+    pub(super) fn has_issued(&self, text: &str) -> bool {
+        // The operator may have appended the issuer of a certificate of their own.
+        is_issuer(&self.certificate, text)
+            || is_from_init(text) && self.certificates().any(|listed| is_issuer(&listed, text))
+    }
+}
+
+fn foreign() -> Failure {
+    Failure::usage(format!(
+        "{CA_CERT} and {CA_KEY} are not the pair that `haystackctl init` made: copy both from another host"
+    ))
+}
+
+fn unreadable() -> Failure {
+    Failure::usage("cannot read the certificate's names: run `haystackctl certificate`")
+}
+
+/// Whether the first certificate in the PEM text `issued` names the first one in `issuer`.
+fn is_issuer(issuer: &str, issued: &str) -> bool {
+    let compare = || {
+        let issuer = CertificateDer::from_pem_slice(issuer.as_bytes()).ok()?;
+        let issued = CertificateDer::from_pem_slice(issued.as_bytes()).ok()?;
+        Some(
+            EndEntityCert::try_from(&issuer).ok()?.subject()
+                == EndEntityCert::try_from(&issued).ok()?.issuer(),
+        )
+    };
+    compare() == Some(true)
 }
 
 /// Whether the issuer of the first certificate in a PEM text is an authority that `init` has made.

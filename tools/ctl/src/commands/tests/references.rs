@@ -106,7 +106,7 @@ fn outputs() -> Vec<Output> {
         output::<upgrade::FinalizeJson>("upgrade finalize"),
         // Setup and security
         output::<init::InitJson>("init"),
-        output::<init::files::WrittenJson>("bundle, certificate, install, refresh"),
+        output::<init::files::WrittenJson>("authority add, authority retire, authority use, bundle, certificate, install, refresh, user save"),
         output::<key::NewKeyJson>("key client, key new"),
         output::<key::KeyRingJson>("key add, key remove, key rotate, key use"),
         output::<user::UserChangeJson>("user add, user passwd, user remove, user reset, user revoke, user rights"),
