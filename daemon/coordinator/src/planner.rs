@@ -20,6 +20,8 @@ mod layout;
 mod status;
 mod survey;
 
+use std::collections::BTreeMap;
+
 use haystack_wire::ids::{GroupId, NodeId, ViewId};
 use haystack_wire::message::plan::{Plan, PlanId, Purpose};
 use haystack_wire::sorted::{SortedMap, SortedSet};
@@ -122,7 +124,7 @@ fn present(survey: &Survey<'_>) -> Vec<Present> {
     let separated = separated_directory_degree(&candidates);
     // Two hosts of the preferred zone are a majority of three replicas, but not of five. The directory must still survive as
     // many failures as the partitions do.
-    let hosts: SortedMap<_, _> = candidates.iter().map(|info| (Host::of(info), *info)).collect();
+    let hosts: BTreeMap<_, _> = candidates.iter().map(|info| (Host::of(info), *info)).collect();
     let meets_quota = |degree| survey.quota.is_met(hosts.values().copied(), degree);
     let is_outvoted =
         map.degree as usize <= SEPARATED_MIN && !meets_quota(separated) && meets_quota(SEPARATED_MIN);
