@@ -234,9 +234,9 @@ fn overloaded() -> AdminReply {
 
 fn no_coordinator(cx: &Context<'_>, cluster: &Cluster) -> AdminReply {
     let Some(map) = cluster.map() else {
-        let text =
-            "the cluster has no partition map yet, and so no coordinator; `haystackctl status` shows why";
-        return AdminReply::Refused(text.to_owned());
+        return AdminReply::Refused(format!(
+            "{NO_COORDINATOR}: the cluster has no partition map yet; `haystackctl status` shows why"
+        ));
     };
     let replicas = &map.directory.replicas;
     let peers = cluster.liveness(cx.now, cx.transport);
