@@ -187,10 +187,10 @@ features! {
 }
 
 /// No feature of the first list runs with another one of the second, for the given reason.
-const CONFLICTS: [(&[Feature], &[Feature], &str); 5] = {
+const CONFLICTS: [(&[Feature], &[Feature], &str); 6] = {
     use Feature::{
         AutoSplits, Churn, Founding, Full, LeaseChanges, Operations, PreferredZones, Recovery, Redis,
-        Settings, Splits, Steady, Storms, Upgrade,
+        Settings, Splits, Steady, Storms, Upgrade, Versions,
     };
     const PROFILES: &[Feature] = &[Founding, Recovery, Steady, Storms, Churn];
     [
@@ -201,6 +201,7 @@ const CONFLICTS: [(&[Feature], &[Feature], &str); 5] = {
             "the run ends once the cluster has formed",
         ),
         (&[Recovery], &[PreferredZones], "roles cannot settle without a majority"),
+        (&[Versions], &[PreferredZones], "links without optional features do not spread the setting"),
         (&[Steady], &[Upgrade], "an upgrade restarts daemons"),
         (
             &[Recovery],

@@ -137,7 +137,6 @@ fn set_cluster(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenario
     if drawn(Feature::PreferredZones).is_some() {
         scenario.has_roles = true;
         scenario.shape.zones = scenario.shape.zones.max(2);
-        scenario.admins.administrators = scenario.admins.administrators.max(1);
     }
     if let Some(mut dice) = drawn(Feature::Eviction) {
         let rules = FURTHER_RULES.into_iter().filter(|_| dice.coin()).chain([OVERFLOW_RULE]);
@@ -162,6 +161,9 @@ fn set_administrators(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut S
     }
     if let Some(mut dice) = drawn(Feature::LeaseChanges) {
         admins.change_leases(&mut dice);
+    }
+    if scenario.has_roles {
+        admins.require_one();
     }
 }
 

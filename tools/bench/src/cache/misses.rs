@@ -80,7 +80,7 @@ fn restart(daemons: &mut Daemons, step: usize) -> Outcome<()> {
 fn drain(daemons: &mut Daemons, step: usize) -> Outcome<()> {
     if step == 1 {
         daemons.join();
-        let has_joined = until(PATIENCE, || daemons.ctl(&["drain", "n3", "--dry-run"]).is_ok());
+        let has_joined = until(PATIENCE, || daemons.ctl(&["drain", "n3", "--plan"]).is_ok());
         has_joined.then_some(()).ok_or("the new daemon has not joined")?;
         daemons.ctl(&["--timeout", "120", "drain", "n3", "--wait"])?;
     }
