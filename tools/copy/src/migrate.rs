@@ -2,7 +2,7 @@
 
 mod access;
 mod databases;
-mod digest;
+pub(crate) mod digest;
 mod direction;
 mod encode;
 mod evictions;

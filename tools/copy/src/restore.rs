@@ -1,14 +1,17 @@
 //! Writes a backup's records: [`write_all`] to a cluster that is reserved for it, [`restore_prefix`] to one that serves.
 
 mod clocks;
+mod conflicts;
 mod feed;
 mod merge;
 mod prefix;
 mod queues;
 mod selection;
+mod suffix;
 
 pub use crate::load::loader::FLIGHTS;
 pub use clocks::Clocks;
 pub use feed::write_all;
-pub use prefix::{RestorePrefixJson, restore_prefix, with_wait_advice};
+pub use prefix::{Existing, RestorePrefixJson, restore_prefix, with_wait_advice};
 pub use selection::{Expiries, ExpiryJson, Selection};
+pub use suffix::Suffix;

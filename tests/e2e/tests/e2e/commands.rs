@@ -8,6 +8,7 @@ mod long_values;
 mod migrate;
 mod restore;
 mod tokens;
+mod undo_flush;
 mod watch;
 mod watch_gaps;
 

@@ -13,10 +13,10 @@ use crate::lines::Record;
 
 /// A summary of one key. It does not depend on how the elements are divided into records.
 #[derive(Debug, Default)]
-pub(super) struct Digest {
+pub(crate) struct Digest {
     /// `None` for a string.
-    kind: Option<Type>,
-    length: u64,
+    pub(crate) kind: Option<Type>,
+    pub(crate) length: u64,
     /// The sum of the hashes of the elements. The hash of a list's element includes its position.
     sum: u64,
     /// The like for a stream's consumer groups. The times of consumers are left out, because Redis cannot set them.
@@ -38,8 +38,14 @@ impl Digest {
         self.deadline_ms.is_some()
     }
 
+    /// Whether both keys have the same type, elements and consumer groups, whenever they expire.
+    pub(crate) fn has_contents_of(&self, other: &Self) -> bool {
+        let contents = |key: &Self| (key.kind, key.length, key.sum, key.groups, key.is_whole);
+        contents(self) == contents(other)
+    }
+
     /// Adds a record whose time to live counts from the start of the transfer.
-    pub(super) fn add(&mut self, record: &Record) {
+    pub(crate) fn add(&mut self, record: &Record) {
         self.deadline_ms = record.ttl_ms;
         self.date = record.date;
         self.is_whole = record.is_last();

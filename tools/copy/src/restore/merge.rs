@@ -4,16 +4,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use haystack_client::{Connection, Error};
+use haystack_wire::internal::claimed_queue;
 
+use super::conflicts::Conflicts;
 use super::queues::Queues;
-use super::selection::{Expiries, Selection};
+use super::selection::{Chunks, Expiries, Selection};
+use crate::backup::{Source, Summary};
+use crate::failure::Failure;
 use crate::lines::Record;
 use crate::meter::Meter;
-use crate::writer::claims::Claims;
+use crate::writer::claims::{Claims, holds_claims};
 use crate::writer::{Mode, Outcome, Writer};
 
 /// The number of records between two checks for a signal.
 const BATCH_RECORDS: usize = 1024;
+const RESERVED: &str = "this name is reserved; choose another --suffix";
 
 /// Counts the keys by outcome.
 #[derive(Debug, Default)]
@@ -24,6 +29,7 @@ pub(super) struct Tally {
     pub(super) overwritten: u64,
     /// Existing keys that were left alone.
     pub(super) kept: u64,
+    pub(super) conflicts: Conflicts,
     /// Keys of claims that were left out, because their queues were kept.
     pub(super) skipped: u64,
     /// Whether claims were written.
@@ -36,11 +42,16 @@ pub(super) struct Tally {
     /// The first failure that is not specific to a record. No write begins after it.
     pub(super) stop: Option<Error>,
     pub(super) stopped_at_collection: bool,
+    /// Why the backup could not be read to its end.
+    pub(super) defect: Option<Failure>,
+    /// Whether every record was written, or left out on purpose.
+    pub(super) is_complete: bool,
 }
 
 pub(super) struct Merge<'a> {
-    connection: Connection,
+    connection: &'a mut Connection,
     selection: &'a Selection<'a>,
+    overwrites: bool,
     writer: Writer,
     queues: Queues,
     meter: Meter,
@@ -48,12 +59,17 @@ pub(super) struct Merge<'a> {
 }
 
 impl<'a> Merge<'a> {
-    pub(super) fn new(connection: Connection, selection: &'a Selection<'a>, overwrites: bool) -> Self {
+    pub(super) fn new(
+        connection: &'a mut Connection,
+        selection: &'a Selection<'a>,
+        overwrites: bool,
+    ) -> Self {
         let mut writer = Writer::for_backup(if overwrites { Mode::Overwrite } else { Mode::Keep });
         writer.claims = Some(Claims::default());
         Self {
             connection,
             selection,
+            overwrites,
             writer,
             queues: Queues::default(),
             meter: Meter::new(),
@@ -61,9 +77,42 @@ impl<'a> Merge<'a> {
         }
     }
 
+    /// Writes what `convert` makes of each selected record; its error is a reserved name. `queues` are the keys that
+    /// then have claims.
+    pub(super) fn run(
+        mut self,
+        source: &Source,
+        summary: &Summary,
+        queues: &[Bytes],
+        convert: &dyn Fn(Record) -> Option<Result<Record, Bytes>>,
+        interrupted: &AtomicBool,
+    ) -> Tally {
+        if !self.overwrites {
+            self.mark_queues(&summary.id.to_le_bytes(), queues);
+        }
+        let mut write_all = || {
+            // Claims come last. An element that returned before its queue would create the key, which would then be kept.
+            for takes_claims in [false].into_iter().chain((!queues.is_empty()).then_some(true)) {
+                let mut chunks = Chunks::new(source, summary, self.selection)?;
+                while let Some(records) = chunks.next()? {
+                    let records = records.into_iter().filter(|record| holds_claims(record) == takes_claims);
+                    let mut refuse = |name| _ = self.tally.refused.get_or_insert((name, RESERVED.to_owned()));
+                    let records = records.filter_map(|it| convert(it)?.map_err(&mut refuse).ok()).collect();
+                    if !self.write(records, interrupted) {
+                        return Ok(false);
+                    }
+                }
+            }
+            Ok(true)
+        };
+        let read: Result<bool, Failure> = write_all();
+        let tally = self.finish(matches!(read, Ok(true)));
+        Tally { defect: read.err(), ..tally }
+    }
+
     /// Finds out which of the queues that have claims in the backup are kept. This must precede all writes.
-    pub(super) fn mark_queues(&mut self, backup: &[u8], queues: &[Bytes]) {
-        match Queues::mark(&mut self.connection, backup, queues) {
+    fn mark_queues(&mut self, backup: &[u8], queues: &[Bytes]) {
+        match Queues::mark(self.connection, backup, queues) {
             Ok(queues) => self.queues = queues,
             Err(error) => {
                 self.tally.stop = Some(error);
@@ -73,7 +122,7 @@ impl<'a> Merge<'a> {
     }
 
     /// Writes records, and awaits every write that was begun. Returns whether to continue.
-    pub(super) fn write(&mut self, records: Vec<Record>, interrupted: &AtomicBool) -> bool {
+    fn write(&mut self, records: Vec<Record>, interrupted: &AtomicBool) -> bool {
         let mut records = records.into_iter();
         while self.tally.stop.is_none() && !interrupted.load(Ordering::Relaxed) {
             if records.len() == 0 {
@@ -84,28 +133,40 @@ impl<'a> Merge<'a> {
             self.tally.expiries.expired += dropped.iter().filter(|record| record.is_last()).count() as u64;
             let (skipped, batch): (Vec<_>, Vec<_>) =
                 batch.into_iter().partition(|record| self.queues.skips(&record.key));
-            self.tally.skipped += skipped.iter().filter(|record| record.is_last()).count() as u64;
+            skipped.iter().filter(|record| record.is_last()).for_each(|claims| self.skip(claims));
             let outcomes =
-                self.writer.write(&mut self.connection, &batch, &|record| self.selection.ttl_ms(record));
+                self.writer.write(self.connection, &batch, &|record| self.selection.ttl_ms(record));
             batch.into_iter().zip(outcomes).for_each(|(record, outcome)| self.count(record, outcome));
+            if self.tally.stop.is_none() {
+                self.tally.conflicts.compare(self.connection);
+            }
             let Tally { restored, kept, .. } = self.tally;
             self.meter.show(|| format!("restored {restored} keys and kept {kept} so far"));
         }
         false
     }
 
-    pub(super) fn finish(mut self, has_read_all: bool) -> Tally {
+    fn finish(mut self, has_read_all: bool) -> Tally {
         if has_read_all && self.tally.stop.is_none() && self.tally.refused.is_none() {
-            self.tally.stop = self.queues.unmark(&mut self.connection).err();
+            self.tally.stop = self.queues.unmark(self.connection).err();
+            self.tally.is_complete = self.tally.stop.is_none();
         }
         self.tally.has_claims = self.writer.claims.as_ref().is_some_and(|claims| claims.has_written);
-        self.writer.discard_drafts(&mut self.connection);
+        self.writer.discard_drafts(self.connection);
         self.tally
+    }
+
+    fn skip(&mut self, claims: &Record) {
+        self.tally.skipped += 1;
+        if let Some(queue) = claimed_queue(&claims.key).filter(|queue| self.queues.has_only_claims(queue)) {
+            self.tally.conflicts.note_claims(queue);
+        }
     }
 
     fn count(&mut self, record: Record, outcome: Outcome) {
         let tally = &mut self.tally;
         tally.unknown += u64::from(matches!(outcome, Outcome::Unknown(..)));
+        tally.conflicts.note(&record, &outcome);
         match outcome {
             Outcome::Written { existed } => {
                 let is_revived = !self.selection.drops_expired && self.selection.has_expired(&record);

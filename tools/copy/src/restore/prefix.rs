@@ -11,8 +11,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::clocks::Clocks;
+use super::conflicts::{ConflictJson, Conflicts};
 use super::merge::{Merge, Tally};
-use super::selection::{Chunks, ExpiryJson, Selection};
+use super::selection::{ExpiryJson, Selection};
+use super::suffix::Suffix;
 use crate::backup::{BackupJson, Source, Summary, shape};
 use crate::clock::{now, unix_ms};
 use crate::collections::NEEDS_LEVEL;
@@ -40,6 +42,14 @@ pub struct RestorePrefixJson {
     overwritten: u64,
     /// The number of existing keys that were left alone.
     kept: u64,
+    /// The number of kept keys that differ from the backup, or could not be compared with it.
+    conflicts: u64,
+    /// Up to 10,000 of those keys, the largest collections first.
+    conflicting_keys: Vec<ConflictJson>,
+    /// The number of keys that `--suffix` has written. `restored` does not include them.
+    copied: u64,
+    /// Up to 10,000 names that `--suffix` could not use, because they exist with other contents.
+    taken_keys: Vec<ConflictJson>,
     /// The number of keys that may have been written.
     unknown: u64,
     /// The number of keys that were not written.
@@ -49,13 +59,25 @@ pub struct RestorePrefixJson {
     error: Option<ErrorJson>,
 }
 
+/// What becomes of the backup's version of a key that exists.
+#[derive(Clone, Copy, Debug)]
+pub enum Existing<'a> {
+    /// It is left out.
+    Keep,
+    /// It is written under another name, if it differs.
+    Copy(&'a Suffix),
+    /// It replaces the key.
+    Overwrite {
+        /// Whether all keys may be replaced without a question.
+        is_confirmed: bool,
+    },
+}
+
 /// Restores the selected keys, and reports the counts even if it cannot finish.
-/// Overwriting all keys needs a confirmation, unless it `is_confirmed`.
 pub fn restore_prefix(
     mut source: Source,
     selection: &Selection<'_>,
-    overwrites: bool,
-    is_confirmed: bool,
+    existing: Existing<'_>,
     start: Instant,
     context: &Context,
 ) -> Result<Exit, Failure> {
@@ -71,6 +93,13 @@ pub fn restore_prefix(
     })?;
     let name = source.name();
     let prefix = quoted(selection.prefix);
+    let database = selection.db.map(|db| format!(" in database {}", db.number())).unwrap_or_default();
+    if matched == 0 && selection.prefix.is_empty() {
+        return Err(Failure::new(
+            Exit::No,
+            format!("{name} has no keys{database}. Check --db, or use another backup"),
+        ));
+    }
     if matched == 0 {
         let is_glob = selection.prefix.iter().any(|byte| b"*?[".contains(byte));
         let advice = if is_glob {
@@ -80,57 +109,58 @@ pub fn restore_prefix(
         };
         return Err(Failure::new(Exit::No, format!("no key in {name} starts with {prefix}. {advice}")));
     }
-    if selection.prefix.is_empty() && overwrites && !is_confirmed {
-        confirm(&format!("an empty prefix overwrites ALL keys that are in {name}"))?;
+    if selection.prefix.is_empty() && matches!(existing, Existing::Overwrite { is_confirmed: false }) {
+        confirm(&format!("an empty prefix overwrites ALL keys{database} that are in {name}"))?;
     }
-    let connection = connect(&summary, selection, context)
+    let mut connection = connect(&summary, selection, context)
         .map_err(|failure| failure.prefixed(&format!("cannot restore {name}")))?;
     let interrupted = stop_after_cleanup()?;
-    let mut merge = Merge::new(connection, selection, overwrites);
-    let has_claims = !queues.is_empty();
-    let mut is_stopped = false;
-    if !overwrites {
-        merge.mark_queues(&summary.id.to_le_bytes(), &Vec::from_iter(queues));
-    }
-    // Claims come last. An element that returned before its queue would create the key, which would then be kept.
-    let read = [false].into_iter().chain(has_claims.then_some(true)).try_for_each(|takes_claims| {
-        let mut chunks = Chunks::new(&source, &summary, selection)?;
-        while let Some(mut records) = chunks.next()? {
-            records.retain(|record| holds_claims(record) == takes_claims);
-            if !merge.write(records, &interrupted) {
-                is_stopped = true;
-                break;
-            }
+    let overwrites = matches!(existing, Existing::Overwrite { .. });
+    let queues = Vec::from_iter(queues);
+    let merge = Merge::new(&mut connection, selection, overwrites);
+    let tally = merge.run(&source, &summary, &queues, &|record| Some(Ok(record)), &interrupted);
+    let conflicts = &tally.conflicts;
+    // Copies come after all originals, so that none takes the name of a key in the backup.
+    let may_copy = tally.stop.is_none() && conflicts.unreadable.is_none() && conflicts.total() > 0;
+    let copies = match existing {
+        Existing::Copy(suffix) if may_copy => {
+            let queues = Vec::from_iter(queues.iter().filter_map(|queue| suffix.name(queue, conflicts)));
+            let merge = Merge::new(&mut connection, selection, false);
+            merge.run(&source, &summary, &queues, &|record| suffix.copy(record, conflicts), &interrupted)
         }
-        Ok::<_, Failure>(())
-    });
-    let tally = merge.finish(read.is_ok() && !is_stopped);
+        _ => Tally { is_complete: true, ..Tally::default() },
+    };
 
     let Tally { restored, overwritten, kept, skipped, unknown, expiries, .. } = tally;
     let dropped = if selection.drops_expired { expiries.expired } else { 0 };
     let remaining = matched.saturating_sub(restored + kept + skipped + unknown + dropped);
     let elapsed = now() - start;
     say(&format!(
-        "restored {restored} of {} with prefix {prefix} from {name} in {:.2} s",
+        "restored {restored} of {} with prefix {prefix}{database} from {name} in {:.2} s",
         count(matched, "key"),
         elapsed.as_secs_f64()
     ));
     if overwrites {
         say(&format!("overwrote {}", count(overwritten, "existing key")));
     } else if kept > 0 {
-        say(&format!("kept {} unchanged; --overwrite replaces such keys", count(kept, "existing key")));
+        say(&format!("kept {} unchanged", count(kept, "existing key")));
     }
     if skipped > 0 {
         say(&format!("skipped {} with claimed jobs of queues that were kept", count(skipped, "key")));
     }
-    if tally.has_claims {
+    say_conflicts(conflicts, existing, &copies);
+    if tally.has_claims || copies.has_claims {
         say(JOBS_RETURN);
     }
     let expiry = selection.report(expiries);
-    let failure = read
-        .err()
-        .or_else(|| (remaining + unknown > 0 || tally.stop.is_some()).then(|| cause(&tally, context)));
-    let failure = failure.map(|cause| unfinished(&cause, &tally, remaining));
+    let failure = if remaining + unknown > 0 || tally.stop.is_some() || tally.defect.is_some() {
+        let left = format!("{} not written, and {unknown} with an unknown outcome", count(remaining, "key"));
+        Some(unfinished(&cause(&tally, context), [&tally, &copies], &left))
+    } else if matches!(existing, Existing::Copy(_)) {
+        missing_copies(&tally, &copies, context)
+    } else {
+        None
+    };
     if let Some(failure) = &failure {
         say(&failure.message);
     }
@@ -143,12 +173,61 @@ pub fn restore_prefix(
             restored,
             overwritten,
             kept: kept + skipped,
+            conflicts: conflicts.total(),
+            conflicting_keys: conflicts.to_json(),
+            copied: copies.restored,
+            taken_keys: copies.conflicts.to_json(),
             unknown,
             remaining,
             error: failure.as_ref().map(|failure| failure.to_json().error),
         })?;
     }
     Ok(failure.map_or(Exit::Done, |failure| failure.exit))
+}
+
+fn say_conflicts(conflicts: &Conflicts, existing: Existing<'_>, copies: &Tally) {
+    let verb = match conflicts.total() {
+        0 => return,
+        _ if conflicts.unreadable.is_some() => "may differ",
+        1 => "differs",
+        _ => "differ",
+    };
+    say(&format!(
+        "{} {verb} from the backup:\n{}",
+        count(conflicts.total(), "kept key"),
+        conflicts.to_text()
+    ));
+    match existing {
+        Existing::Copy(suffix) => say(&format!(
+            "wrote the backup's version of {} with the suffix {}; {} existed already",
+            count(copies.restored, "key"),
+            quoted(suffix.0.as_bytes()),
+            copies.kept
+        )),
+        _ => say(
+            "warning: the backup's version of these keys was NOT restored. Add `--suffix :restored` to restore it under \
+             another name, or --overwrite to replace the keys",
+        ),
+    }
+}
+
+/// The failure, if `--suffix` has left a conflict without its copy.
+fn missing_copies(tally: &Tally, copies: &Tally, context: &Context) -> Option<Failure> {
+    let unreadable = tally.conflicts.unreadable.as_ref().or(copies.conflicts.unreadable.as_ref());
+    let cause = match unreadable {
+        Some(error) => error.failure(context).prefixed("--suffix must read the existing keys"),
+        None if !copies.is_complete => cause(copies, context),
+        None if copies.conflicts.total() == 0 => return None,
+        None => {
+            let message = format!(
+                "these names exist with other contents, and were left alone:\n{}\nUnless an earlier run of this \
+                 restore wrote them, choose another --suffix",
+                copies.conflicts.to_text()
+            );
+            return Some(Failure::new(Exit::No, message));
+        }
+    };
+    Some(unfinished(&cause, [tally, copies], "Some kept keys may lack their copy"))
 }
 
 fn connect(summary: &Summary, selection: &Selection<'_>, context: &Context) -> Result<Connection, Failure> {
@@ -171,6 +250,9 @@ fn connect(summary: &Summary, selection: &Selection<'_>, context: &Context) -> R
 
 /// Why some records were not written.
 fn cause(tally: &Tally, context: &Context) -> Failure {
+    if let Some(defect) = &tally.defect {
+        return Failure::new(defect.exit, &defect.message);
+    }
     match (&tally.stop, &tally.refused) {
         (Some(Error::Refused(Refusal::Malformed)), _) if tally.stopped_at_collection => {
             Failure::new(Exit::Refused, NEEDS_LEVEL)
@@ -184,16 +266,14 @@ fn cause(tally: &Tally, context: &Context) -> Failure {
     }
 }
 
-fn unfinished(cause: &Failure, tally: &Tally, remaining: u64) -> Failure {
+fn unfinished(cause: &Failure, tallies: [&Tally; 2], left: &str) -> Failure {
     // After a partial restore, avoid exit statuses 3 and 5, which mean that nothing was changed.
-    let is_partial = tally.restored > 0 && matches!(cause.exit, Exit::Refused | Exit::Unreachable);
-    let message = format!(
-        "the restore is NOT complete: {}\n{} not written, and {} with an unknown outcome. Run the same command again",
-        cause.message,
-        count(remaining, "key"),
-        tally.unknown
-    );
-    Failure::new(if is_partial || tally.unknown > 0 { Exit::Unknown } else { cause.exit }, message)
+    let is_partial = tallies.iter().any(|tally| tally.restored > 0)
+        && matches!(cause.exit, Exit::Refused | Exit::Unreachable);
+    let is_unknown = tallies.iter().any(|tally| tally.unknown > 0);
+    let message =
+        format!("the restore is NOT complete: {}\n{left}. Run the same command again", cause.message);
+    Failure::new(if is_partial || is_unknown { Exit::Unknown } else { cause.exit }, message)
 }
 
 /// Adds the remedy for a cluster that has no partition map yet.

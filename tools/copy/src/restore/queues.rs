@@ -20,6 +20,8 @@ const MARKER_TTL_MS: u64 = 7 * 24 * 3600 * 1000;
 pub(super) struct Queues {
     absent: HashSet<Bytes>,
     kept: HashSet<Bytes>,
+    /// The queues that were not among the backup's records so far.
+    unseen: HashSet<Bytes>,
     markers: Vec<Bytes>,
 }
 
@@ -31,6 +33,7 @@ impl Queues {
         let unmarked: HashSet<_> = reader::absent(connection, &markers)?.into_iter().collect();
         let mut this =
             Self { absent: reader::absent(connection, queues)?.into_iter().collect(), ..Self::default() };
+        this.unseen.extend(queues.iter().cloned());
         for (queue, marker) in queues.iter().zip(markers) {
             if this.absent.contains(queue) {
                 let put = Action::Put { value: Bytes::new(), expiry: Expiry::After(MARKER_TTL_MS) };
@@ -46,6 +49,7 @@ impl Queues {
 
     /// Notes a key that was kept. Another client may have created it after the check.
     pub(super) fn note_kept(&mut self, key: &Bytes) {
+        self.unseen.remove(key);
         self.kept.extend(self.absent.take(key));
     }
 
@@ -57,6 +61,11 @@ impl Queues {
     /// Whether a key holds claims on a queue that was kept.
     pub(super) fn skips(&self, key: &[u8]) -> bool {
         claimed_queue(key).is_some_and(|queue| self.kept.contains(queue))
+    }
+
+    /// Whether the backup has nothing but claims of a kept queue. All other records must have been written.
+    pub(super) fn has_only_claims(&self, queue: &[u8]) -> bool {
+        self.unseen.contains(queue)
     }
 
     /// Deletes the markers. All claims must have been written.

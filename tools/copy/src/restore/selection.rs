@@ -26,6 +26,7 @@ const CHUNK_BYTES: usize = 24 << 20;
 /// The records to restore.
 pub struct Selection<'a> {
     pub(super) prefix: &'a [u8],
+    pub(super) db: Option<Database>,
     /// The stored form of the prefix, or `None` to select all keys of all databases.
     scope: Option<Bytes>,
     pub(super) drops_expired: bool,
@@ -62,6 +63,7 @@ impl<'a> Selection<'a> {
         }
         Ok(Self {
             prefix,
+            db,
             scope: (!prefix.is_empty() || db.is_some())
                 .then(|| [db.unwrap_or_default().prefix(), prefix].concat().into()),
             drops_expired,

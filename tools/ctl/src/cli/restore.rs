@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use haystack_copy::restore::Suffix;
 use haystack_wire::history::RESTORABLE_MAX;
 use structopt::StructOpt;
 
@@ -12,7 +13,12 @@ const HELP: &str = "EXPIRY:
     Without --drop-expired, a key or a held lock returns with the time to live that it had left in the backup
 
 DATABASES:
-    A prefix applies to database 0, or to that of --db. An empty prefix without --db matches the keys of all databases
+    A prefix applies to database 0, or to that of --db. An empty prefix without --db matches the keys of all databases.
+    --db without --prefix restores that whole database, while the cluster keeps serving
+
+EXISTING KEYS:
+    --prefix and --db keep existing keys, and name those that differ from the backup. With --suffix, the exit status is 1 if
+    the new name of such a key exists with other contents
 
 REHEARSALS:
     A restored cluster keeps its scheduled backups out of the original's storage, and does not run the original's `copy`.
@@ -31,9 +37,12 @@ pub(crate) struct Restore {
     /// Restore only the missing keys that start with PREFIX, while the cluster keeps serving. Atomic per key
     #[structopt(long, value_name = "PREFIX", parse(from_os_str))]
     pub(crate) prefix: Option<OsString>,
-    /// With --prefix: also replace existing keys with their value and expiry in the backup
-    #[structopt(long, requires = "prefix")]
+    /// With --prefix or --db: also replace existing keys with their value and expiry in the backup
+    #[structopt(long)]
     pub(crate) overwrite: bool,
+    /// With --prefix or --db: if a key exists with other contents, restore it under its name plus SUFFIX
+    #[structopt(long, value_name = "SUFFIX", conflicts_with = "overwrite")]
+    pub(crate) suffix: Option<Suffix>,
     /// Do not ask for confirmation of --overwrite with an empty prefix, which matches every key
     #[structopt(long, requires = "overwrite")]
     pub(crate) yes: bool,
@@ -41,7 +50,7 @@ pub(crate) struct Restore {
     #[structopt(long)]
     pub(crate) drop_expired: bool,
     /// Issue only fencing tokens above TOKEN, the highest that was ever issued, and proceed even if clocks disagree
-    #[structopt(long, value_name = "TOKEN", parse(try_from_str = token), conflicts_with = "prefix")]
+    #[structopt(long, value_name = "TOKEN", parse(try_from_str = token), conflicts_with_all = &["prefix", "given"])]
     pub(crate) tokens_above: Option<u64>,
     #[structopt(flatten)]
     pub(crate) db: Db,

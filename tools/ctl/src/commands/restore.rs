@@ -1,4 +1,4 @@
-//! `restore`: fills an empty cluster from a backup. For `--prefix`, see [`restore_prefix`].
+//! `restore`: fills an empty cluster from a backup. For `--prefix` and `--db`, see [`restore_prefix`].
 //!
 //! 1. Verify the whole file, and check that the cluster is healthy, empty and large enough. If it splits
 //!    automatically, first [split](splits) the partitions that the backup would overfill.
@@ -20,8 +20,8 @@ mod splits;
 mod target;
 
 use haystack_copy::backup::{BackupJson, Source, describe, shape};
-use haystack_copy::restore::{ExpiryJson, Selection, restore_prefix, write_all};
-use haystack_copy::{JOBS_RETURN, holds_claims};
+use haystack_copy::restore::{Existing, ExpiryJson, Selection, restore_prefix, write_all};
+use haystack_copy::{JOBS_RETURN, check_database, holds_claims};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -39,8 +39,11 @@ use target::Target;
 /// # Errors
 /// If the file or the cluster is unsuitable, or the restore is left unfinished. The message says which.
 pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failure> {
-    if asked.db.given.is_some() && asked.prefix.is_none() {
-        return Err(Failure::usage("--db needs --prefix: pass --prefix '' to restore a whole database"));
+    let is_partial = asked.prefix.is_some() || asked.db.given.is_some();
+    if !is_partial && (asked.overwrite || asked.suffix.is_some()) {
+        return Err(Failure::usage(
+            "--overwrite and --suffix need --prefix or --db: pass --prefix '' for all keys",
+        ));
     }
     let start = now();
     let mut source = Source::open(&asked.file)?.rewindable()?;
@@ -49,8 +52,14 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     let prefix = asked.prefix.as_deref().unwrap_or_default().as_encoded_bytes();
     let selection =
         Selection::new(prefix, asked.db.given, asked.drop_expired, &source.header()?).map_err(not_begun)?;
-    if asked.prefix.is_some() {
-        return restore_prefix(source, &selection, asked.overwrite, asked.yes, start, context);
+    if is_partial {
+        check_database(asked.db.get(), context)?;
+        let existing = match &asked.suffix {
+            Some(suffix) => Existing::Copy(suffix),
+            None if asked.overwrite => Existing::Overwrite { is_confirmed: asked.yes },
+            None => Existing::Keep,
+        };
+        return restore_prefix(source, &selection, existing, start, context);
     }
     let saved = asked.file.is_dir().then(|| Saved::read(&asked.file)).transpose().map_err(not_begun)?;
     let mut sizes = Sizes::new();

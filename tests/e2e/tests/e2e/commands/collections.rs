@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::*;
 
 /// One small key of every type, in three databases.
-const SAMPLE: &str = include_str!("../../../../fuzz/seeds/lines/collections");
+pub(super) const SAMPLE: &str = include_str!("../../../../fuzz/seeds/lines/collections");
 /// Enough elements for several parts.
 const LARGE: u64 = 9000;
 
@@ -33,7 +33,7 @@ pub(super) fn call<T: redis::FromRedisValue>(connection: &mut redis::Connection,
 }
 
 /// The line of a collection named `large-KIND`, with [`LARGE`] elements.
-fn large(kind: &str) -> String {
+pub(super) fn large(kind: &str) -> String {
     let element = |n: u64| match kind {
         "hash" => json!([format!("f{n}"), "v"]),
         "zset" => json!([format!("m{n}"), n as f64 / 7.0]),
@@ -45,7 +45,7 @@ fn large(kind: &str) -> String {
 }
 
 /// One sorted entry per string or element of a dump. It does not depend on how collections are divided into records.
-fn flatten(dump: &str) -> Vec<String> {
+pub(super) fn flatten(dump: &str) -> Vec<String> {
     let mut all = Vec::new();
     for record in dump.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()) {
         let fields = ["db", "key", "type", "last_id", "max_deleted_id", "entries_added"];

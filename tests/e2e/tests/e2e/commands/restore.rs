@@ -39,12 +39,12 @@ pub(super) fn redated(backup: &[u8], hours: i64) -> Vec<u8> {
 
 /// Returns the JSON object and the standard error of a restore.
 #[track_caller]
-fn restore(cluster: &Cluster, flags: &str, backup: &[u8], status: i32) -> (Value, String) {
+pub(super) fn restore(cluster: &Cluster, flags: &str, backup: &[u8], status: i32) -> (Value, String) {
     let (out, said) = run(cluster, format!("restore - --json {flags}").trim(), backup, status);
     (serde_json::from_str(&out).unwrap(), said)
 }
 
-fn counts<const N: usize>(report: &Value, fields: [&str; N]) -> [u64; N] {
+pub(super) fn counts<const N: usize>(report: &Value, fields: [&str; N]) -> [u64; N] {
     fields.map(|field| report[field].as_u64().unwrap())
 }
 
@@ -167,6 +167,7 @@ fn a_prefix_restore_needs_only_the_right_to_write() {
     for (rights, status, phrase, expected) in [
         (Rights { write: false, ..Rights::ALL }, 3, "permission denied", 0),
         (Rights { write: true, ..Rights::NONE }, 0, "restored 10", 10),
+        (Rights { write: true, ..Rights::NONE }, 0, "10 kept keys may differ", 10),
     ] {
         fs::write(&key, cluster.client_key(rights)).unwrap();
         let args = ["restore", "-", "--prefix=app/", "--drop-expired", "--timeout=120", "--key-file"];

@@ -132,3 +132,22 @@ fn a_restore_skips_the_claims_of_kept_queues() {
     std::fs::write(&file, dump).unwrap();
     assert!(announces_jobs(&["load", &file]));
 }
+
+#[test]
+#[ignore = "tests/run redis"]
+fn the_claimed_jobs_of_a_recreated_queue_return_to_its_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::start(UNREAD);
+    let file = format!("{}/backup", dir.path().display());
+    let mut admin = store.raw(1);
+    // The backup has only the claims of `{q}2`. The copy of `q1` lies in another slot.
+    ask(&mut admin, "RPUSH q1 j1 j2;RPUSH {q}2 j1");
+    let workers = ["BLPOP q1 0", "BLPOP {q}2 0"].map(|pop| hold(&store, 0, pop));
+    ctl(&store, &format!("backup {file}"));
+    settle(&store, workers);
+    ask(&mut admin, "FLUSHALL;RPUSH q1 j3;RPUSH {q}2 j3");
+    ctl(&store, &format!("restore {file} --db 0 --suffix :old"));
+    settle(&store, ());
+    let jobs = ["q1", "{q}2", "q1:old", "{q}2:old"].map(|key| ask(&mut admin, &format!("LRANGE {key} 0 -1")));
+    assert_eq!(jobs, ["*1 $2 j3", "*1 $2 j3", "*2 $2 j1 $2 j2", "*1 $2 j1"]);
+}
