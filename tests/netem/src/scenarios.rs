@@ -6,6 +6,7 @@ mod hosts;
 mod impairments;
 mod operations;
 mod sickness;
+mod sites;
 
 use crate::report::Row;
 
@@ -57,6 +58,7 @@ pub(crate) const ALL: &[Scenario] = &[
         "counters, transactions, locks and a watch under loss, reordering, a cut and a kill",
         operations::operations,
     ),
+    scenario("sites", "a rolling restart while one of two sites is 40 ms away", sites::rolling_restart),
     scenario("sick-loss", "the Sentinel primary's host loses 30 % of its packets", sickness::loss),
     long("sick-delay", "that host has 200 ms of delay", sickness::delay),
     long("sick-mtu", "that host drops large packets", sickness::mtu),

@@ -168,13 +168,12 @@ impl Stage {
         Self::found(hosts, partitions, &[], &clock_of, &steady)
     }
 
-    /// Like [`Stage::new`], with Redis and Sentinel ports.
-    pub(crate) fn with_redis(hosts: usize, partitions: u16) -> Self {
+    /// Like [`Stage::new`], with Redis and Sentinel ports. `settings` returns environment variables for a host's daemon.
+    pub(crate) fn with_redis(hosts: usize, partitions: u16, settings: fn(&str) -> Vec<String>) -> Self {
         let port = format!("--resp-sentinel=0.0.0.0:{}", sentinel::PORT);
         let flags = ["--resp=0.0.0.0:6379", "--insecure-resp-without-tls=yes-i-know", &port];
-        let password =
-            |_: &str| vec!["env".to_owned(), format!("HAYSTACK_RESP_PASSWORD={}", sentinel::PASSWORD)];
-        Self::found(hosts, partitions, &flags, &password, &steady)
+        let password = ["env".to_owned(), format!("HAYSTACK_RESP_PASSWORD={}", sentinel::PASSWORD)];
+        Self::found(hosts, partitions, &flags, &|host| [&password[..], &settings(host)].concat(), &steady)
     }
 
     /// Like [`Stage::new`], with `clients` clients, two per key.

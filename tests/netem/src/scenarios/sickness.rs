@@ -70,7 +70,7 @@ fn hold(stage: &Stage, host: &str, rhythm: Option<Rhythm>, seconds: f64) {
 }
 
 fn with_sick_host(name: &str, rhythm: Option<Rhythm>, inject: impl FnOnce(&mut Stage, &str)) -> Vec<Row> {
-    let mut stage = Stage::with_redis(HOSTS.len(), 4);
+    let mut stage = Stage::with_redis(HOSTS.len(), 4, |_| Vec::new());
     let ips = HOSTS.map(|host| stage.network.address(host));
     let primary_host = || {
         primary(&ips).and_then(|(ip, _)| ips.iter().position(|it| it.to_string() == ip)).map(|at| HOSTS[at])
