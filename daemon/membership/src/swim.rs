@@ -177,7 +177,11 @@ impl Swim {
         self.counters.received += 1;
         self.sync.heard = Some(now);
         self.sync.lonely = false;
-        self.hear_beacon(now, from, &gossip.beacon);
+        // A removed node may have been recovered by force while it was cut off. It is about to give up its ID, and its
+        // later history would then outrank every real coordinator for good.
+        if !self.is_proven_gone(from) {
+            self.hear_beacon(now, from, &gossip.beacon);
+        }
         let question = match gossip.body {
             GossipBody::Join { .. } => gossip.encoded_len(),
             _ => 0,
