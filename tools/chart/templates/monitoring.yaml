@@ -37,6 +37,8 @@ metadata:
 {{- range .rules }}
 {{- $limited := regexReplaceAll `\bhaystack_\w+` .expr (printf `${0}{job=%q}` $job) }}
 {{- $_ := set . "expr" (replace "}{" "," $limited) }}
+{{- /* An AlertmanagerConfig gets only the alerts with its namespace, and aggregation drops the targets' label. */}}
+{{- $_ := set .labels "namespace" $.Release.Namespace }}
 {{- end }}
 {{- end }}
 spec:
