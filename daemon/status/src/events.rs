@@ -16,6 +16,7 @@ use crate::json::NodeName;
 use crate::plans::purpose as purpose_word;
 use crate::show::state_word;
 use crate::splits::explanation;
+use crate::text::printable;
 use crate::view::group_name;
 
 /// The name under which an action is listed among the events.
@@ -52,6 +53,8 @@ pub fn text(
 /// An action as a line. It has the number of the event before it.
 pub fn action_text(record: &ActionRecord, time: &str) -> String {
     let Action { actor, addr, description } = &record.action;
+    // Earlier releases pass some such characters on.
+    let description = printable(description);
     format!(
         "{time} {:>6} {ACTION:<11} {description}, by {actor} from {addr} on {}",
         record.after_event, record.via

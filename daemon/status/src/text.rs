@@ -12,6 +12,13 @@ pub fn count(number: u64, what: &str) -> String {
     }
 }
 
+/// Escapes the characters that could break or reorder a line.
+pub(crate) fn printable(text: &str) -> String {
+    let escape =
+        |c: char| if matches!(c, '"' | '\'' | '\\') { c.to_string() } else { c.escape_debug().to_string() };
+    text.chars().map(escape).collect()
+}
+
 /// A column of a table.
 #[derive(Clone, Copy, Debug)]
 pub struct Column {

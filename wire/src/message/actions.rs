@@ -7,7 +7,7 @@ use super::limits::TEXT_LIMIT;
 
 /// The most actions that a node remembers, all of which fit into one answer.
 pub const ACTIONS_LIMIT: usize = 1024;
-/// An action's description keeps this many characters.
+/// An action's description keeps about this many characters.
 const DESCRIPTION_CHARS: usize = 240;
 
 /// An administrative or flushing command. It holds no secret.
@@ -22,13 +22,34 @@ pub struct Action {
 }
 
 impl Action {
-    /// An action whose description, which may quote a client, is short and fits on one line.
+    /// An action whose description is short and fits on one line. Text from a client must be quoted with `{:?}`.
     pub fn new(actor: String, addr: SocketAddr, description: &str) -> Self {
-        let printable =
-            description.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c });
         let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
-        Self { actor, addr, description: printable.take(DESCRIPTION_CHARS).collect() }
+        Self { actor, addr, description: confine(description) }
     }
+}
+
+/// Escapes unprintable characters, and the spaces between quotes. A client's text is then a single word, which not even a
+/// search that ignores quotes can take for the fields that follow the description.
+fn confine(description: &str) -> String {
+    let mut text = String::new();
+    let mut is_quoted = false;
+    let mut is_escaped = false;
+    for c in description.chars() {
+        if !is_escaped && text.chars().count() >= DESCRIPTION_CHARS {
+            break;
+        }
+        match c {
+            ' ' if is_quoted => text.push_str(r"\x20"),
+            '"' | '\'' | '\\' => text.push(c),
+            _ => text.extend(c.escape_debug()),
+        }
+        is_quoted ^= c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+    }
+    // An open quote would swallow the true actor.
+    text.extend(is_quoted.then_some('"'));
+    text
 }
 
 /// An action as one node remembers it.

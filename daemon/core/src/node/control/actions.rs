@@ -80,6 +80,9 @@ fn of_order(cluster: &Cluster, order: &Order) -> String {
 }
 
 fn config_set(name: &str, value: Option<impl ToString>) -> String {
+    // A client chooses the name of a named setting.
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    let name = if is_plain { name.to_owned() } else { format!("{name:?}") };
     format!("config set {name} {}", value.map_or_else(|| "default".to_owned(), |value| value.to_string()))
 }
 

@@ -5,6 +5,13 @@ use haystack_wire::message::actions::{ACTIONS_LIMIT, Action};
 
 use super::Session;
 
+/// Whether a word needs no quotes. The actor follows `by` in `haystackctl events`, and `actor:` in the log.
+fn is_plain(word: &str) -> bool {
+    word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.@:[]".contains(c))
+        && word.ends_with(|c| c != ':')
+        && word != "by"
+}
+
 impl Session {
     /// Records a command that has passed all checks and is about to run. The description must hold no secret.
     #[cold]
@@ -26,7 +33,11 @@ impl Session {
     pub(crate) fn record_command(&self, words: &[Bytes]) {
         let word = |(at, word): (usize, &Bytes)| {
             let text = String::from_utf8_lossy(&word[..word.len().min(64)]);
-            if at < 2 { text.to_ascii_uppercase() } else { text.into_owned() }
+            match at {
+                _ if !is_plain(&text) => format!("{text:?}"),
+                0 | 1 => text.to_ascii_uppercase(),
+                _ => text.into_owned(),
+            }
         };
         self.record_action(&Vec::from_iter(words.iter().enumerate().take(16).map(word)).join(" "));
     }
