@@ -49,7 +49,7 @@ pub use connections::failover::{Daemons, Endpoint, is_primary_name};
 pub use connections::gateway::{Gateway, Handover, PendingFindings};
 pub use connections::login::{Attempt, Verdict};
 pub use connections::pool::{Allowances, LoadMeter, Loan, NodeStats, Pool};
-pub use connections::statistics::{Refused, Stats};
+pub use connections::statistics::{Latencies, Latency, Refused, Stats};
 pub use execution::backend::ConnectionId;
 pub use execution::contact::Service;
 pub use execution::obstacles::Obstacles;

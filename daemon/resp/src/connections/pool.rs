@@ -25,7 +25,7 @@ use super::failover::Names;
 use super::login::{Attempt, Verdict, Verifier};
 use super::resends::{Marks, Overdue};
 use super::scripts::Scripts;
-use super::statistics::{CommandStats, Recent, SlowLog, Stats};
+use super::statistics::{CommandStats, Latencies, Latency, Recent, SlowLog, Stats};
 use crate::execution::audience::SharedAudience;
 use crate::execution::backend::{ConnectionId, Tickets};
 use crate::execution::cursors::Cursors;
@@ -115,6 +115,11 @@ impl Pool {
             .read()
             .iter()
             .fold(Stats { bulk_bytes, bulk_waiting, password_hashes, ..Stats::default() }, Stats::plus)
+    }
+
+    /// The times of all commands since the start.
+    pub fn latencies(&self) -> Latencies {
+        Latency::of(&self.commands.iter().map(|it| &it.latencies))
     }
 
     /// How many requests each limit has refused.

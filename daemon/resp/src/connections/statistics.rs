@@ -1,6 +1,7 @@
 //! Accounts for answered commands: in the counters, the samples and the slow log.
 
 mod commands;
+mod latency;
 mod metrics;
 mod samples;
 mod slow_log;
@@ -16,7 +17,9 @@ use haystack_wire::message::inspection::SlowCommand;
 
 use self::commands::Begun;
 pub use self::commands::Refused;
-pub(super) use self::commands::{CommandStats, Figure, LATENCY_BUCKETS, Running, latency_bound_us};
+pub(super) use self::commands::{CommandStats, Figure, Running};
+pub(super) use self::latency::{LATENCY_BUCKETS, latency_bound_us};
+pub use self::latency::{Latencies, Latency};
 pub use self::metrics::Stats;
 pub(super) use self::samples::Recent;
 use self::samples::Sampler;

@@ -38,7 +38,7 @@ impl LoadMeter {
             at: now,
             commands: stats.commands,
             errors: gateways().map(|it| it.error_count()).sum(),
-            latencies: std::array::from_fn(|bucket| gateways().map(|it| it.latency_count(bucket)).sum()),
+            latencies: std::array::from_fn(|bucket| gateways().map(|it| it.latencies.count(bucket)).sum()),
         };
         self.readings.push_back(new);
         while self.readings.get(1).is_some_and(|second| second.at + WINDOW <= now) {

@@ -12,6 +12,7 @@ use haystack_commands::protocol::{Limit, LimitError, Reply};
 use haystack_commands::table::{COMMANDS, Command, Kind};
 use haystack_wire::Instant;
 
+use super::latency::{Histograms, add};
 use super::slow_log::abridge;
 
 /// Scripts choose their error codes. Any beyond this number or this length count as `ERR`.
@@ -19,18 +20,6 @@ const ERROR_CODES_MAX: usize = 128;
 const ERROR_CODE_BYTES_MAX: usize = 32;
 /// An idle connection keeps room for this many commands.
 const KEPT_COMMANDS: usize = 16;
-/// The last bucket of the latency histogram also holds all longer times.
-pub(crate) const LATENCY_BUCKETS: usize = 20;
-
-/// The exclusive upper bound of a bucket of the latency histogram.
-pub(crate) const fn latency_bound_us(bucket: usize) -> u64 {
-    64 << bucket
-}
-
-/// Only the owning gateway adds to a counter, so this needs no locked instruction.
-fn add(counter: &AtomicU64, amount: u64) {
-    counter.store(counter.load(Relaxed).wrapping_add(amount), Relaxed);
-}
 
 /// What is counted for each command.
 #[derive(Clone, Copy)]
@@ -47,7 +36,7 @@ pub(crate) enum Figure {
 pub(crate) struct CommandStats {
     /// By [`Command::index`] and [`Figure`].
     commands: Box<[[AtomicU64; 4]]>,
-    latencies: [AtomicU64; LATENCY_BUCKETS],
+    pub(crate) latencies: Histograms,
     /// Unlike `errors`, this is never reset.
     error_count: AtomicU64,
     pub(crate) errors: Locked<BTreeMap<String, u64>>,
@@ -61,10 +50,6 @@ impl CommandStats {
 
     pub(crate) fn add(&self, command: &Command, figure: Figure, amount: u64) {
         add(&self.commands[command.index][figure as usize], amount);
-    }
-
-    pub(crate) fn latency_count(&self, bucket: usize) -> u64 {
-        self.latencies[bucket].load(Relaxed)
     }
 
     pub(crate) fn error_count(&self) -> u64 {
@@ -192,8 +177,7 @@ impl Running {
             self.stats.add(command, Figure::Calls, 1);
             self.stats.add(command, Figure::Nanoseconds, share);
         }
-        let bucket = (nanos / (1000 * latency_bound_us(0))).checked_ilog2().map_or(0, |log| log as usize + 1);
-        add(&self.stats.latencies[bucket.min(LATENCY_BUCKETS - 1)], count);
+        self.stats.latencies.record(self.answered().iter().map(|begun| begun.command), nanos);
         self.finished = self.answered;
         if is_last {
             self.finished = 0;
