@@ -59,6 +59,7 @@ def test_health_through_failures_and_a_zone_with_markup(browser, tmp_path):
         expect(page.locator("#links td.up, #links td.lossy")).to_have_count(6)
         expect(page.locator(".zone h3")).to_have_text([f"zone {zone}" for zone in sorted(zones)])
         expect(page.locator(".node").first).to_contain_text(re.compile(r"memory.* of .*disk.* free, log"))
+        expect(page.locator("#health")).to_contain_text("can survive the loss of any one zone")
         assert page.locator("main img").count() == 0
         with subprocess.Popen([*cluster.ctl, "verify", "--rate=500"], stdout=subprocess.DEVNULL) as load:
             try:
@@ -76,6 +77,8 @@ def test_health_through_failures_and_a_zone_with_markup(browser, tmp_path):
 
         cluster.kill(2)
         expect(page.locator("#map .degraded")).to_have_count(65)
+        expect(page.locator("#health")).to_contain_text("the loss of zone east would stop service")
+        expect(page.locator("#health")).to_contain_text(f"can survive the loss of zone {MARKUP}")
         expect(page.locator("#links td.silent")).to_have_count(2)
         expect(page.locator("#health")).to_contain_text(re.compile(r"n2 \(.*does not answer.*What to do.*On n2, check"))
         expect(page.locator("#events")).to_contain_text("suspectn2")

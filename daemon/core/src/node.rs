@@ -34,6 +34,7 @@ use haystack_wire::link::{Endpoint, Features, LinkId, Transmit};
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::{AdminReply, Status};
 use haystack_wire::message::client::{Refusal, Reply, Request, RequestBody};
+use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::{Partition, PartitionMap, Standing};
 use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::forward::Forwarded;
@@ -583,6 +584,11 @@ impl Node {
         let mut status = self.control.local_status(now, &self.transport, &self.worker);
         self.metrics_source().add_counters(now, &mut status);
         status
+    }
+
+    /// The placement and the health of the nodes, as far as they are known without asking. `None` without zones.
+    pub fn zoned_status(&self, now: Instant) -> Option<(Status, Details)> {
+        self.control.zoned_status(now, &self.transport, &self.worker)
     }
 
     /// Injects faults at these rates from now on.

@@ -69,13 +69,14 @@ const nameOf = (place) => cluster.nodes[place].name || cluster.nodes[place].addr
 const colorOf = (place) => PALETTE[place] ?? `hsl(${80 + ((place * 137.5) % 240)} 45% ${35 + (place % 4) * 7}%)`;
 
 function drawHealth() {
-  const { health, summary, verdict, tolerance, problems, remedies, warnings } = cluster;
+  const { health, summary, verdict, tolerance, zones, problems, remedies, warnings } = cluster;
   const list = (title, items) =>
     items.length > 0 && [html("h3", {}, title), html("ul", {}, items.map((item) => html("li", {}, prose(item))))];
   byId("health").className = `wide ${health}`;
   const headline = html("h2", {}, html("span", { class: "badge" }, health), " ", summary);
   const meaning = html("p", {}, [verdict, tolerance].filter(Boolean).join(" · "));
-  show("health", headline, meaning, list("Cause", problems), list("What to do", remedies), list("Warnings", warnings));
+  const lists = [list("Cause", problems), list("What to do", remedies), list("Warnings", warnings)];
+  show("health", headline, meaning, zones.map((line) => html("p", {}, line)), lists);
   const { cluster: id, coordinator, served_by: node } = cluster;
   show("about", `cluster ${id ?? "not bootstrapped"} · coordinator ${coordinator ?? "none"} · served by ${node}`);
   show("notes", cluster.notes.map((note) => html("p", {}, prose(note))));

@@ -481,6 +481,7 @@ impl EventLoop {
             is_stopping: matches!(self.phase, Phase::Draining | Phase::Stopping(_) | Phase::Over),
             mode: *self.parts.node.mode(),
             measures: self.parts.node.metrics(now),
+            zoned_status: self.parts.node.zoned_status(now),
             memory: self.parts.config.memory.clone(),
             counters: self.counters.iter().chain(self.inflow.arrivals.iter()).collect(),
             turns: self.took,

@@ -19,6 +19,8 @@ use std::time::Duration;
 use haystack_core::node::Metrics;
 use haystack_core::stats::{Counter, Durations};
 use haystack_wire::keys::KeyRing;
+use haystack_wire::message::admin::Status;
+use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::maintenance::ClusterMode;
 use mio::Waker;
@@ -50,6 +52,8 @@ pub(crate) struct Snapshot {
     pub(crate) is_stopping: bool,
     pub(crate) mode: ClusterMode,
     pub(crate) measures: Metrics,
+    /// What the node knows of the cluster, if that has zones.
+    pub(crate) zoned_status: Option<(Status, Details)>,
     pub(crate) memory: haystack_memory::Budget,
     /// The event loop's counters.
     pub(crate) counters: Vec<Counter>,

@@ -28,7 +28,7 @@ use std::time::{Duration, SystemTime};
 use haystack_core::config::Config;
 use haystack_core::node::{Event, Node};
 use haystack_resp::limits::{Bulk, CONNECTIONS_MAX, TIMEOUT};
-use haystack_resp::{Confirmation, Gateway, Limit, Obstacles, Pool, Stats, Users};
+use haystack_resp::{Confirmation, Gateway, Latencies, Limit, Obstacles, Pool, Stats, Users};
 use haystack_socket::Socket;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
@@ -114,6 +114,7 @@ pub(crate) struct Report {
     pub(crate) is_serving: bool,
     pub(crate) is_resigning: bool,
     pub(crate) stats: Stats,
+    pub(crate) latencies: Latencies,
     pub(crate) refusals: [(Limit, u64); Limit::ALL.len()],
     /// When the certificate expires.
     pub(crate) expiry: Option<SystemTime>,
@@ -279,6 +280,7 @@ impl RedisPort {
             is_serving: self.threads.is_serving() && !self.is_stopping && !self.is_resigning,
             is_resigning: self.is_resigning,
             stats,
+            latencies: self.pool.latencies(),
             refusals: self.pool.refusals(),
             expiry: self.config.tls.as_ref().and_then(|tls| tls.expiry),
         }

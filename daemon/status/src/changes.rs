@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::plans::{in_short, sum};
 use crate::text::count;
-use crate::view::{View, who};
+use crate::view::{View, counter, who};
 
 /// One line each for draining nodes, joining nodes, the open plans, and the reason why further plans are blocked.
 pub(crate) fn lines(view: &View) -> Vec<String> {
@@ -28,6 +28,15 @@ pub(crate) fn lines(view: &View) -> Vec<String> {
         lines.extend(view.held_up().map(|why| format!("blocked: {why}")));
     }
     lines
+}
+
+/// A pause that is forgotten after maintenance would otherwise show only once a node has failed.
+pub(crate) fn warning(view: &View) -> Option<String> {
+    (counter(&view.base, "cluster.repairs_paused") == Some(1)).then(|| {
+        "repairs are paused, so the replicas of a failed node are not rebuilt. After the maintenance, run `haystackctl \
+         config set pause_repairs no`"
+            .to_owned()
+    })
 }
 
 #[derive(Serialize, JsonSchema)]

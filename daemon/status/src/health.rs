@@ -14,7 +14,7 @@ use haystack_wire::message::plan::Plans;
 use crate::level::refusal;
 use crate::plans::learners;
 use crate::roster::{Row, rows};
-use crate::service::{Service, spare_replicas, writers_needed};
+use crate::service::{Service, Voters, spare_replicas};
 use crate::text::count;
 use crate::view::{View, awaits_restore, founding, group_name, is_fenced, is_restoring, no_cluster, who};
 use crate::{findings, memory, storage};
@@ -87,7 +87,7 @@ pub fn judge(view: &View) -> Report {
 /// What the health means for clients.
 pub(crate) fn meaning(view: &View, health: Health, warnings: usize) -> String {
     let service = Service::of_cluster(view);
-    let is_worst = |group: &&GroupStatus| Service::of(view, group, 0) == service;
+    let is_worst = |group: &&GroupStatus| Service::of(view, group) == service;
     let place = match names(view.partitions().filter(is_worst)) {
         Some(names) if !view.partitions().all(|group| is_worst(&group)) => format!(" in {names}"),
         _ => String::new(),
@@ -313,7 +313,7 @@ pub(crate) fn of_groups(view: &View) -> Vec<(Health, String)> {
         has_majority(group) && group.leader.is_none()
     });
     tell(Health::Degraded, "fewer replicas answer than `min_replicas_for_writes` requires", &|group| {
-        is_served(group) && view.facts(group).live < writers_needed(view, group)
+        is_served(group) && view.facts(group).live < Voters::of(view, group).writers_needed(view)
     });
     let is_repaired =
         |group: &GroupStatus| view.plan_of(group.group).is_some_and(|plan| learners(plan).next().is_some());

@@ -37,6 +37,7 @@ mod level;
 mod memory;
 mod overview;
 pub mod plans;
+mod private;
 mod redis;
 mod remedies;
 mod roster;
@@ -50,6 +51,7 @@ mod tests;
 pub mod text;
 pub mod units;
 mod view;
+pub mod zones;
 
 pub use backup::paths::{ISOLATED_DIR, Omission};
 pub use backup::{END_ISOLATION, time_of_day};
@@ -60,6 +62,7 @@ pub use health::{
 pub use hosts::share_host;
 pub use level::Levels;
 pub use overview::Overview;
+pub use private::OMITTED;
 pub use storage::{can_return, small_disk};
 pub use view::{
     Coordinator, NotBootstrapped, Survey, View, awaits_restore, counter, group_name, is_restoring, who,

@@ -21,7 +21,7 @@ use crate::roster::{Row, rows};
 use crate::show::{self, Load};
 use crate::splits::Reasons;
 use crate::view::{View, counter, group_name};
-use crate::{backup, caches, events, findings, hosts, level, plans, remedies, storage};
+use crate::{backup, caches, events, findings, hosts, level, plans, remedies, storage, zones};
 use links::{Inbound, Matrix};
 use traffic::Traffic;
 
@@ -94,6 +94,8 @@ impl Overview {
 
     /// Builds the status page's document. `own` is the node that serves the page, and `view` includes its status.
     pub fn render(&mut self, now: Duration, own: NodeId, view: &View, events: &[EventRecord]) -> Value {
+        // The page has no login.
+        let view = &view.clone().without_private();
         for row in view.nodes.iter().filter(|row| !view.answered(row.node)) {
             let addr = row.addr.to_string();
             // Drop the node's outdated sample if nothing answers at its address, or if another process answers there.
@@ -148,6 +150,7 @@ impl Overview {
             "summary": show::summary(view, &report).split_once(": ").map(|(_, counts)| counts),
             "verdict": meaning(view, report.health, warnings.len()),
             "tolerance": hosts::line(view),
+            "zones": zones::lines(view),
             "problems": report.problems,
             "remedies": remedies,
             "warnings": warnings,

@@ -17,7 +17,7 @@ use crate::roster::{Row, rows};
 use crate::text::{self, Column};
 use crate::view::View;
 use crate::{
-    backup, caches, changes, findings, hosts, level, memory, redis, remedies, shared, splits, storage,
+    backup, caches, changes, findings, hosts, level, memory, redis, remedies, shared, splits, storage, zones,
 };
 pub(crate) use document::node_json;
 pub use document::{
@@ -85,6 +85,7 @@ fn verdict(view: &View, report: &Report) -> Vec<String> {
     }
     lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.extend(hosts::line(view));
+    lines.extend(zones::lines(view));
     lines
 }
 
@@ -97,6 +98,7 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
         .chain(storage::warnings(view))
         .chain(splits::warnings(view))
         .chain(hosts::warning(view))
+        .chain(changes::warning(view))
         .collect()
 }
 

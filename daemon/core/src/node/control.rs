@@ -21,6 +21,7 @@ use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::level::Feature;
 use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
+use haystack_wire::message::details::Details;
 use haystack_wire::message::health::{Finding, Term};
 use haystack_wire::message::inspection::RedisLoad;
 use haystack_wire::message::maintenance::Maintenance;
@@ -458,6 +459,16 @@ impl Control {
     pub(super) fn local_status(&self, now: Instant, transport: &Transport, worker: &Worker) -> Status {
         let own = status::replica_reports(worker, self.cluster.liveness(now, transport));
         status::assemble(now, transport, worker, &self.cluster, &[(self.cluster.me(), own)].into())
+    }
+
+    pub(super) fn zoned_status(
+        &self,
+        now: Instant,
+        transport: &Transport,
+        worker: &Worker,
+    ) -> Option<(Status, Details)> {
+        let has_zones = self.cluster.map()?.nodes.iter().any(|record| !record.info.zone.is_empty());
+        has_zones.then(|| status::without_reports(now, transport, worker, &self.cluster))
     }
 
     fn settle(&mut self, cx: &mut Context<'_>) {

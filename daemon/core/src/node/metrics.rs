@@ -232,6 +232,11 @@ impl Source<'_> {
                 "From when the scheduled backup is overdue, in Unix time, or 0 without a schedule.",
                 backups.overdue_ms.div_ceil(1000),
             ),
+            cluster(
+                "repairs_paused",
+                "1 while `pause_repairs` is set.",
+                self.control.cluster().map().is_some_and(|map| map.settings.pause_repairs).into(),
+            ),
             cluster("restoring", "1 while a restore is unfinished.", mode.restore.is_some().into()),
             cluster(
                 "awaiting_restore",

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use haystack_core::node::{PartCounter, PeerMetrics, ReplicaMetrics};
 use haystack_core::stats::{Counter, Durations};
 use haystack_memory::Use;
+use haystack_status::zones::{self, ZoneLoss};
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::health::Concern;
 use haystack_wire::message::memory::Pressure;
@@ -181,6 +183,11 @@ impl Collector for Snapshot {
                 f64::from(self.refusal().is_none()),
             )?;
             redis.stats.counters().try_for_each(|counter| page.counted("resp", &counter))?;
+            page.histograms(
+                "resp_command_duration_seconds",
+                "Time from the start of a Redis command to its reply, without the wait of a blocking command.",
+                redis.latencies.iter().map(|it| (it.kind, it.sum, it.buckets.to_vec())),
+            )?;
             let refusals = redis.refusals.map(|(limit, count)| ([("limit", limit.name())], count));
             page.counter("resp_refused", "Redis requests refused without effect, by limit.", refusals)?;
             for gauge in redis.stats.gauges() {
@@ -194,6 +201,9 @@ impl Collector for Snapshot {
             ([("part", of.part), ("reason", of.counter.name.trim_start_matches("drop_"))], of.counter.count)
         });
         page.counter("drops", "Messages and datagrams dropped, by component and reason.", drops)?;
+        if let Some((status, details)) = &self.zoned_status {
+            page.zones(&zones::losses_without_reports(status.clone(), details.clone()))?;
+        }
         page.peers(&measures.peers)?;
         page.replicas(&measures.replicas)
     }
@@ -240,17 +250,47 @@ impl Families<'_> {
     }
 
     fn durations(&mut self, name: &str, about: &str, kinds: &[(&str, &Durations)]) -> fmt::Result {
+        let bounds =
+            Durations::BOUNDS_US.map(|micros| micros as f64 / 1e6).into_iter().chain([f64::INFINITY]);
+        let kinds = kinds.iter().map(|&(kind, it)| (kind, it.sum, bounds.clone().zip(it.counts).collect()));
+        self.histograms(name, about, kinds)
+    }
+
+    /// Writes the sum and the buckets of each kind.
+    fn histograms<'a>(
+        &mut self,
+        name: &str,
+        about: &str,
+        mut kinds: impl Iterator<Item = (&'a str, Duration, Vec<(f64, u64)>)>,
+    ) -> fmt::Result {
         let mut family = self.0.encode_descriptor(name, about, None, MetricType::Histogram)?;
-        let bounds = Durations::BOUNDS_US.map(|micros| micros as f64 / 1e6);
-        kinds.iter().try_for_each(|&(kind, durations)| {
-            let buckets: Vec<(f64, u64)> =
-                bounds.into_iter().chain([f64::INFINITY]).zip(durations.counts).collect();
-            let sum = durations.sum.as_secs_f64();
-            let count = durations.counts.iter().sum();
-            family
-                .encode_family(&[("kind", kind)])?
-                .encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
+        kinds.try_for_each(|(kind, sum, buckets)| {
+            let count = buckets.iter().map(|(_, count)| count).sum();
+            family.encode_family(&[("kind", kind)])?.encode_histogram::<NoLabelSet>(
+                sum.as_secs_f64(),
+                count,
+                &buckets,
+                None,
+            )
         })
+    }
+
+    fn zones(&mut self, losses: &[ZoneLoss]) -> fmt::Result {
+        let labels: Vec<_> = losses.iter().map(|loss| [("zone", loss.zone.as_str())]).collect();
+        let gauges: [Gauge<ZoneLoss>; 2] = [
+            (
+                "zone_loss_stops_service",
+                "Whether some group would take no writes without this zone.",
+                |loss| f64::from(loss.stops_service),
+            ),
+            ("zone_loss_loses_data", "Whether acknowledged writes could be lost with this zone.", |loss| {
+                f64::from(loss.loses_data)
+            }),
+        ];
+        for (name, about, value) in gauges {
+            self.gauge(name, about, labels.iter().zip(losses.iter().map(value)))?;
+        }
+        Ok(())
     }
 
     fn peers(&mut self, peers: &[PeerMetrics]) -> fmt::Result {

@@ -13,7 +13,7 @@ use crate::health::{Report, cause};
 use crate::json::NodeName;
 use crate::roster::{Row, rows};
 use crate::view::{View, is_restoring};
-use crate::{backup, caches, changes, findings, hosts, level, memory, redis, shared, storage};
+use crate::{backup, caches, changes, findings, hosts, level, memory, redis, shared, storage, zones};
 
 #[derive(Serialize, JsonSchema)]
 struct AnswerJson {
@@ -57,6 +57,8 @@ pub struct StatusJson {
     /// How many more hosts can fail, whichever they are, while every group still takes the writes that it takes now. Null
     /// if a group has no majority.
     pub tolerated_host_failures: Option<usize>,
+    /// What the loss of each zone would do now. A node without a zone counts as part of every zone.
+    zones: Vec<zones::ZoneLoss>,
     /// Where the cluster keeps its data.
     storage: Option<storage::Guarantee>,
     /// The cluster's feature level.
@@ -105,6 +107,7 @@ pub fn json(view: &View, report: &Report) -> StatusJson {
         epoch: base.epoch.0,
         degree: base.degree,
         tolerated_host_failures: hosts::tolerated_failures(view),
+        zones: zones::losses(view),
         storage: storage::Guarantee::of(view),
         feature_level: level::json(view),
         shared: shared::json(view),

@@ -1,10 +1,12 @@
-//! Checks the promise of `status`: in any bad state, writes go on after as many hosts have stopped as it says.
+//! Checks the promises of `status`: in any bad state, writes go on after the loss of the hosts or the zone that it allows.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use haystack_client::core::{AdminTarget, Answer, Operation};
 use haystack_core::mutation::Mutations;
 use haystack_kit::LinkFault;
-use haystack_status::{Health, Survey, View, judge, show};
+use haystack_status::{Health, Survey, View, judge, show, zones};
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::Write;
 use haystack_wire::message::plan::{Order, Settings};
@@ -59,8 +61,8 @@ fn takes_writes(sim: &mut Cluster) -> bool {
     })
 }
 
-/// Returns whether `status` has promised anything for a cluster that was not healthy.
-fn keeps_its_promise(seed: u64) -> bool {
+/// A cluster in a random state, its harmed daemons, and the status from a random daemon.
+fn troubled(seed: u64, zones: usize) -> (Cluster, Vec<usize>, View) {
     let nodes = [3, 5, 5, 5][seed as usize % 4];
     let mut scenario = scenario(nodes, 2);
     scenario.shape.degree = if seed % 8 == 3 { 3 } else { nodes as u32 };
@@ -68,7 +70,7 @@ fn keeps_its_promise(seed: u64) -> bool {
     // A repair would hide a broken promise.
     scenario.shape.repair_after = std::time::Duration::from_secs(3600);
     scenario.load.small = (1_000, 1_000);
-    let hosts = scenario.shape.hosts;
+    scenario.shape.zones = zones;
     let mut sim = start(seed, scenario, Mutations::none()).unwrap();
     let min_replicas_for_writes = [1, 1, 3, 4][sim.world.dice.index(4)].min(sim.world.scenario.shape.degree);
     if min_replicas_for_writes > 1 {
@@ -81,6 +83,18 @@ fn keeps_its_promise(seed: u64) -> bool {
     let running = Vec::from_iter(sim.world.nodes().map(|(at, _)| at));
     let asked = running[sim.world.dice.index(running.len())];
     let view = view_from(&mut sim, asked);
+    (sim, harmed, view)
+}
+
+fn kill_all(sim: &mut Cluster, is_victim: impl Fn(usize) -> bool) {
+    let victims = Vec::from_iter(sim.world.nodes().map(|(at, _)| at).filter(|at| is_victim(*at)));
+    victims.into_iter().for_each(|at| sim.world.kill(at));
+}
+
+/// Returns whether `status` has promised anything for a cluster that was not healthy.
+fn keeps_its_promise(seed: u64) -> bool {
+    let (mut sim, harmed, view) = troubled(seed, 0);
+    let hosts = sim.world.scenario.shape.hosts;
     let report = judge(&view);
     let tolerated = show::json(&view, &report).tolerated_host_failures.unwrap_or(0);
     if tolerated == 0 && report.health != Health::Ok {
@@ -90,9 +104,7 @@ fn keeps_its_promise(seed: u64) -> bool {
     let mut victims = Vec::from_iter(0..hosts);
     sim.world.dice.shuffle(&mut victims);
     victims.sort_by_key(|host| harmed.iter().any(|at| at % hosts == *host));
-    for at in running.into_iter().filter(|at| victims[..tolerated].contains(&(at % hosts))) {
-        sim.world.kill(at);
-    }
+    kill_all(&mut sim, |at| victims[..tolerated].contains(&(at % hosts)));
     assert!(takes_writes(&mut sim), "seed {seed}: {}", show::text(&view, &report, true));
     tolerated > 0 && report.health != Health::Ok
 }
@@ -102,4 +114,62 @@ fn keeps_its_promise(seed: u64) -> bool {
 fn writes_go_on_after_as_many_host_failures_as_status_promises() {
     let promises = (0..160).filter(|seed| keeps_its_promise(*seed)).count();
     assert!(promises >= 10, "only {promises} degraded clusters had a promise to keep");
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn writes_go_on_after_the_loss_of_any_zone_that_status_or_the_metrics_allow() {
+    let mut promises = 0;
+    for seed in 0..60 {
+        let count = 2 + seed as usize % 3;
+        let (sim, _, view) = troubled(seed, count);
+        let report = judge(&view);
+        let (at, node) =
+            sim.world.nodes().find(|(at, _)| sim.world.id_at(*at) == Some(view.base.node)).unwrap();
+        let (status, details) = node.zoned_status(sim.world.hosts[at].clock.at(sim.world.now())).unwrap();
+        let losses = [zones::losses(&view), zones::losses_without_reports(status, details)].concat();
+        let mut unused = Some(sim);
+        for zone in BTreeSet::from_iter(losses.into_iter().filter(|it| !it.stops_service).map(|it| it.zone)) {
+            // The seed leads to the same state again.
+            let mut sim = unused.take().unwrap_or_else(|| troubled(seed, count).0);
+            kill_all(&mut sim, |at| format!("z{}", at % count) == zone);
+            assert!(takes_writes(&mut sim), "seed {seed}, {zone}: {}", show::text(&view, &report, true));
+            promises += usize::from(report.health != Health::Ok);
+        }
+    }
+    assert!(promises >= 10, "degraded clusters had only {promises} promises to keep");
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn no_request_makes_a_zone_critical_without_a_warning() {
+    let mut warned = 0;
+    for seed in 0..24 {
+        let nodes = 4 + seed as usize % 3;
+        let mut scenario = scenario(nodes, 4);
+        scenario.shape.zones = [3, 3, 2, 4][seed as usize % 4];
+        scenario.load.think = SECONDS;
+        let mut sim = start(seed, scenario, Mutations::none()).unwrap();
+        sim.pass(5 * SECONDS).unwrap();
+        let at = sim.world.dice.index(nodes);
+        let [old, new] = [at, (at + 1) % nodes].map(|at| sim.world.id_at(at).unwrap());
+        let order = match sim.world.dice.below(6) {
+            0 => Order::Degree { degree: 2 },
+            1 => Order::Degree { degree: 4 },
+            2 | 3 => Order::Replace { old, new },
+            _ => Order::Drain { node: old },
+        };
+        let before = view_from(&mut sim, 0);
+        let warnings = zones::warnings_before(&before, &order).concat();
+        submit_order(&mut sim, &order).unwrap();
+        // The directory takes a minute to shrink.
+        sim.pass(80 * SECONDS).unwrap();
+        for (was, is) in zones::losses(&before).into_iter().zip(zones::losses(&view_from(&mut sim, 0))) {
+            if (is.stops_service, is.loses_data) > (was.stops_service, was.loses_data) {
+                assert!(warnings.contains(&is.zone), "seed {seed}, {order:?}: {is:?}, after {warnings:?}");
+                warned += 1;
+            }
+        }
+    }
+    assert!(warned >= 5, "only {warned} zones have become critical");
 }

@@ -18,6 +18,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
+use haystack_status::OMITTED;
 use haystack_status::events::time;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -28,8 +29,6 @@ use crate::context::{Context, read_keys, say};
 use crate::failure::{Exit, Failure};
 use crate::{instances, output};
 
-/// Stands for text that is not known to be free of secrets and data.
-const OMITTED: &str = "(omitted)";
 /// The time that a part gets beyond `--timeout`, so that a request which times out can still give its own reason.
 const GRACE: Duration = Duration::from_secs(5);
 

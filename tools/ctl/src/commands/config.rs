@@ -11,6 +11,7 @@ use haystack_wire::message::plan::{Order, Settings};
 use haystack_wire::message::shared::{Change, Summary};
 
 use super::ask::{self, Accepted};
+use super::orders::warn_of_zones;
 use super::shared::{self, CATCHES_UP, Editor};
 use super::status::connect_founded;
 use crate::cli::{Config, ConfigCommand};
@@ -138,6 +139,7 @@ fn change_map(
         change(&mut settings);
         settings
     };
+    warn_of_zones(view, &Order::Set(changed(before)));
     if shared::is_supported(view) {
         Editor::over(connection, view, context)?.change_with(|connection, target, _| {
             let expected = ask::settings(connection, target).map_err(|denial| denial.failure(context))?;

@@ -2,7 +2,7 @@
 //! `transfer-leader` and `abort`.
 
 use haystack_client::{Connection, GroupId, GroupStatus, NodeId};
-use haystack_status::plans;
+use haystack_status::{plans, zones};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::Order;
 use schemars::JsonSchema;
@@ -136,6 +136,11 @@ pub(crate) fn abort(asked: &Abort, context: &Context) -> Result<Exit, Failure> {
     Admin::open(context)?.order_at_once(Order::Abort { plan: asked.plan })
 }
 
+/// Says which zones the cluster could no longer lose after a request. Call this before sending it.
+pub(super) fn warn_of_zones(view: &View, order: &Order) {
+    zones::warnings_before(view, order).iter().for_each(|warning| say(&format!("warning: {warning}")));
+}
+
 impl<'a> Admin<'a> {
     fn open(context: &'a Context) -> Result<Self, Failure> {
         let (connection, view) = connect_founded(context)?;
@@ -184,6 +189,7 @@ impl<'a> Admin<'a> {
             }
             _ => None,
         };
+        warn_of_zones(&self.view, &order);
         let taken = ask::order(&mut self.connection, self.view.admin_target(), order, how.plan);
         if let Some(node) = leaving.filter(|_| taken.is_ok()) {
             warn_of_departure(&self.view, node, context);

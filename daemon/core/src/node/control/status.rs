@@ -185,8 +185,7 @@ impl StatusCollector {
             .counters
             .extend(cx.worker.wall_clock.unix_ms(cx.now).map(|time| (CLOCK_COUNTER.to_owned(), time)));
         status.counters.extend(cx.worker.mode().settings_to_counters());
-        let min_replicas = cluster.map().map(|map| map.settings.min_replicas_for_writes.into());
-        status.counters.extend(min_replicas.map(|count| (Settings::MIN_REPLICAS_COUNTER.to_owned(), count)));
+        status.counters.extend(min_replicas_counter(cluster));
         let backups = cluster.backup_verdict(cx.now, cx.transport);
         let summary = Summary {
             backup_good_ms: backups.good_ms,
@@ -251,6 +250,31 @@ impl StatusCollector {
         }
         details
     }
+}
+
+fn min_replicas_counter(cluster: &Cluster) -> Option<(String, u64)> {
+    Some((Settings::MIN_REPLICAS_COUNTER.to_owned(), cluster.map()?.settings.min_replicas_for_writes.into()))
+}
+
+/// A status with only what the peers tell unasked, so that a scrape of the metrics sends nothing and never waits.
+pub(super) fn without_reports(
+    now: Instant,
+    transport: &Transport,
+    worker: &Worker,
+    cluster: &Cluster,
+) -> (Status, Details) {
+    let mut status = assemble(now, transport, worker, cluster, &Reports::new());
+    status.counters.extend(min_replicas_counter(cluster));
+    let mut details = Details::from_counters(&status);
+    for node in status.nodes.iter().filter(|row| row.up).filter_map(|row| row.node) {
+        let about = details.nodes.entry(node).or_default();
+        about.findings = cluster.checkups().findings_of(now, node).collect();
+        about.condition = cluster.profiles().condition_of(worker, node);
+    }
+    for node in cluster.misaddressed(now) {
+        details.nodes.entry(node).or_default().is_misaddressed = true;
+    }
+    (status, details)
 }
 
 /// The state of the local replicas, in the order of their groups.

@@ -8,7 +8,7 @@ use haystack_e2e::{Cluster, poll, ports};
 use super::{check_page, table};
 
 /// The labels whose values depend on the cluster or its state. The page lists the values of all others.
-const VARIABLE_LABELS: [&str; 6] = ["group", "peer", "process", "role", "standing", "version"];
+const VARIABLE_LABELS: [&str; 7] = ["group", "peer", "process", "role", "standing", "version", "zone"];
 
 #[derive(Default)]
 struct Family<'a> {
@@ -55,8 +55,9 @@ fn quoted<'a>(words: impl IntoIterator<Item = &'a &'a str>) -> String {
 
 #[test]
 fn the_page_of_metrics_is_current() {
-    // Some metrics need a peer, a disk, a Redis port or a certificate.
-    let mut cluster = Cluster::unstarted(2, &["--partitions=1", "--replicas=2", "--durable=true"]);
+    // Some metrics need a peer, a disk, a zone, a Redis port or a certificate.
+    let mut cluster =
+        Cluster::unstarted(2, &["--partitions=1", "--replicas=2", "--durable=true", "--zone=a"]);
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().to_str().unwrap();
     cluster.add_flags("n1", &["--resp-tls-cert", &format!("{dir}/redis.pem")]);
@@ -75,7 +76,8 @@ fn the_page_of_metrics_is_current() {
     let page = format!(
         "# Metrics\n\n\
          A daemon serves these metrics at [`/metrics`](settings.md#http-routes). Those of the Redis port (`resp`) appear only\n\
-         on nodes that have one, and most of those of the disk (`storage`) only on durable nodes.\n{}",
+         on nodes that have one, and most of those of the disk (`storage`) only on durable nodes. Those of zones appear only\n\
+         if some node has a zone.\n{}",
         table(["Metric", "Type", "Labels", "Meaning"], families(&scrape).into_iter().map(row))
     );
     check_page("metrics.md", "the `# HELP` lines of a running daemon", &page);
