@@ -6,6 +6,7 @@ import re
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -23,12 +24,20 @@ QUERIES = {
 JOBS = {
     "haystack": lambda node: {},
     "prod/kv": lambda node: {"instance": f"kv-{node}", "pod": f"kv-{node}", "namespace": "prod"},
-    "colliding": lambda node: {"role": "leader", "group": "0", "kind": "read", "version": "x", "peer": "x"},
+    "colliding": lambda node: {
+        "role": "leader",
+        "group": "0",
+        "kind": "read",
+        "version": "x",
+        "peer": "x",
+        "zone": "x",
+    },
 }
 
 
 class Prometheus:
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, cluster: Cluster) -> None:
+        self.cluster = cluster
         self.url = f"http://{HOST}:{port}/api/v1"
 
     def get(self, route: str, **parameters: str) -> Any:
@@ -48,11 +57,11 @@ class Prometheus:
         return self.get(f"label/{label}/values", **{"match[]": selector})
 
 
-@pytest.fixture(scope="module")
-def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
+@contextmanager
+def monitored_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
     """A Prometheus that has seen traffic, a backup, a node that needs attention, and an alert."""
     directory = tmp_path_factory.mktemp("dashboard")
-    with Cluster(directory, partitions=2, value_limit=lambda node: "2MiB" if node else "1MiB") as cluster:
+    with Cluster(directory, partitions=2, zone=str, value_limit=lambda node: "2MiB" if node else "1MiB") as cluster:
         (directory / "backup.conf").write_text(f'dir = "{tmp_path_factory.mktemp("backups")}"')
         run(*cluster.ctl, "backup", "--scheduled", directory / "backup.conf")
         scrape_configs = [
@@ -74,7 +83,7 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]
         port = reserve_ports()[0]
         flags = [f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/tsdb"]
         with background("prometheus", *flags, f"--web.listen-address={HOST}:{port}"):
-            server = Prometheus(port)
+            server = Prometheus(port, cluster)
             client = redis.Redis(HOST, cluster.ports[0])
 
             def has_seen_everything() -> bool:
@@ -84,7 +93,9 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]
                 with pytest.raises(redis.ResponseError):
                     client.set("k" * 100_000, "refused")
                 awaited = ["Firing alerts", "Nodes that need attention", "Age of the last good backup", "Hit ratio"]
-                targets = [QUERIES[title, "A"] for title in [*awaited, "Latency at the leaders"]]
+                targets = [
+                    QUERIES[title, "A"] for title in [*awaited, "Latency at the leaders", "Latency of Redis commands"]
+                ]
                 scraped = {"expr": 'count(count_over_time(haystack_ready{job="$job"}[1m]) > 2) == 3'}
                 try:
                     return all(server.query(target, job) for target in [scraped, *targets] for job in JOBS)
@@ -94,6 +105,12 @@ def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]
 
             until(has_seen_everything, SLOW_POLL)
             yield server
+
+
+@pytest.fixture(scope="module")
+def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
+    with monitored_cluster(tmp_path_factory) as server:
+        yield server
 
 
 @pytest.mark.parametrize("job", JOBS)
@@ -128,3 +145,36 @@ def test_the_variables_select_a_cluster_and_its_nodes(prometheus: Prometheus) ->
         assert {labels.get("instance") for labels, _ in prometheus.query(target, "prod/kv", "kv-1")} <= {"kv-1", None}
         assert not prometheus.query(target, "another"), name
     assert {panel["datasource"]["uid"] for panel in DASHBOARD["panels"] if "targets" in panel} == {"${datasource}"}
+
+
+def test_a_panel_without_data_claims_nothing() -> None:
+    for panel in DASHBOARD["panels"]:
+        defaults = panel.get("fieldConfig", {}).get("defaults", {})
+        assert defaults.get("noValue", "Unknown").startswith(("Unknown", "None reported")), panel["title"]
+        # Grafana shows a missing value in the color of the first step.
+        assert "thresholds" not in defaults or defaults["thresholds"]["steps"][0]["color"] != "green", panel["title"]
+
+
+def test_an_outage_shows_no_green_count_and_keeps_the_backup(tmp_path_factory: pytest.TempPathFactory) -> None:
+    with monitored_cluster(tmp_path_factory) as server:
+
+        def values(title: str) -> list[float]:
+            return [value for job in JOBS for _, value in server.query(QUERIES[title, "A"], job)]
+
+        def is_green(panel: dict[str, Any]) -> bool:
+            base, *steps = panel["fieldConfig"]["defaults"]["thresholds"]["steps"]
+            reached = ([base, *(it for it in steps if it["value"] <= value)] for value in values(panel["title"]))
+            return any(it[-1]["color"] == "green" for it in reached)
+
+        counts = [it for it in DASHBOARD["panels"] if it["type"] == "stat" and "backup" not in it["title"]]
+        server.cluster.kill(1)
+        server.cluster.kill(2)
+        until(lambda: values("Partitions short of replicas") == [2] * len(JOBS), SLOW_POLL)
+        until(lambda: not any(map(is_green, counts)), SLOW_POLL)
+        assert values("Keys") == [1] * len(JOBS)
+
+        server.cluster.kill(0)
+        until(lambda: not values("Versions"), SLOW_POLL)
+        assert not any(map(is_green, counts))
+        assert values("Nodes ready") == [0] * len(JOBS)
+        assert len(values("Age of the last good backup")) == len(JOBS)
