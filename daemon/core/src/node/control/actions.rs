@@ -84,10 +84,14 @@ fn of_order(cluster: &Cluster, order: &Order) -> String {
 }
 
 fn config_set(name: &str, value: Option<impl ToString>) -> String {
-    // A client chooses the name of a named setting.
-    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    let name = if is_plain { name.to_owned() } else { format!("{name:?}") };
-    format!("config set {name} {}", value.map_or_else(|| "default".to_owned(), |value| value.to_string()))
+    let value = value.map_or_else(|| "default".to_owned(), |value| value.to_string());
+    format!("config set {} {}", word(name), word(&value))
+}
+
+/// Quotes a client's text, unless it is one plain word.
+fn word(text: &str) -> String {
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:".contains(c));
+    if is_plain { text.to_owned() } else { format!("{text:?}") }
 }
 
 /// A named setting's value, as `config set` would take it.
