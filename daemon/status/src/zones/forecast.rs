@@ -3,6 +3,8 @@
 //! The coordinator's dry run shows only the next few moves. This module follows the planner's rule for failure domains
 //! instead, and takes the worst case wherever the planner decides by load. `tests/sim/src/lab/tolerance.rs` compares the two.
 
+use std::collections::BTreeSet;
+
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::GroupStatus;
 use haystack_wire::message::directory::NodeState;
@@ -38,16 +40,28 @@ fn closeness(view: &View, node: NodeId, replicas: &[NodeId]) -> usize {
         .sum()
 }
 
+/// The nodes that are to hold every majority: those of the preferred zone, if exactly two zones stay.
+fn favored(view: &View, staying: &[NodeId]) -> Vec<NodeId> {
+    let rows = || staying.iter().filter_map(|node| view.row(*node));
+    let zones = BTreeSet::from_iter(rows().map(|row| &row.zone));
+    let zone =
+        view.base_details().preferred_zones.iter().find(|zone| zones.len() == 2 && zones.contains(zone));
+    rows().filter(|row| Some(&row.zone) == zone).filter_map(|row| row.node).collect()
+}
+
 impl Change {
     /// `None` if the request cannot make a zone more important, or will be refused.
     pub(super) fn of(view: &View, order: &Order) -> Option<Self> {
         let present = view.base.degree as usize;
         let without = |node, heir| Self { leaving: Some(node), heir, degree: Some(present) };
+        let has_spare = |node| eligible(view).filter(|other| *other != node).count() >= present;
         match *order {
-            Order::Drain { node } => (eligible(view).filter(|other| *other != node).count() >= present)
-                .then(|| without(node, None)),
+            Order::Drain { node } => has_spare(node).then(|| without(node, None)),
             Order::Remove { node, .. } => (!view.row(node)?.up).then(|| without(node, None)),
-            Order::Replace { old, new } => Some(without(old, Some(new))),
+            // The coordinator accepts a replacement even while another node does not answer.
+            Order::Replace { old, new } => {
+                (view.members().count() > present).then(|| without(old, Some(new)))
+            }
             Order::Degree { degree } => (degree as usize <= present.max(eligible(view).count()))
                 .then_some(Self { leaving: None, heir: None, degree: Some(degree as usize) }),
             Order::Set(_) => Some(Self { leaving: None, heir: None, degree: None }),
@@ -74,9 +88,11 @@ impl Change {
         let is_useful = |node| group.replicas.iter().any(|replica| Some(replica.node) == node);
         let staying =
             Vec::from_iter(staying.filter(|row| row.up || is_useful(row.node)).filter_map(|row| row.node));
+        let favored = favored(view, &staying);
         if group.group == GroupId::DIRECTORY {
             let size = group.replicas.len();
-            degree = if staying.len() < size { SMALL_DIRECTORY } else { size };
+            let is_outvoted = (2..=size / 2).contains(&favored.len());
+            degree = if staying.len() < size || is_outvoted { SMALL_DIRECTORY } else { size };
         }
         let (mut next, departing): (Vec<_>, Vec<_>) = present.partition(|node| staying.contains(node));
         let heir = self.heir.filter(|_| departing.iter().any(|node| Some(*node) == self.leaving));
@@ -94,6 +110,15 @@ impl Change {
                 .copied()
                 .max_by_key(|&node| (is_down(node), closeness(view, node, &next), !is_exposed(node)));
             next.retain(|node| Some(*node) != surplus);
+        }
+        for &node in favored.iter().filter(|_| degree > 2) {
+            next.sort_by_key(|it| !favored.contains(it));
+            // The favored replicas come first, so they are a majority once the middle one is among them.
+            if !next.contains(&node)
+                && let Some(middle) = next.get_mut(degree / 2).filter(|it| !favored.contains(it))
+            {
+                *middle = node;
+            }
         }
         next
     }

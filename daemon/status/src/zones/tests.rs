@@ -85,3 +85,12 @@ fn a_request_gets_a_warning_for_each_zone_that_it_makes_critical() {
         assert_eq!(String::from_iter(zones), expected, "{order:?}: {warnings:?}");
     }
 }
+
+#[test]
+fn a_majority_that_stays_in_the_preferred_zone_causes_no_warning() {
+    let mut view = view_of([zoned("aabab")]);
+    let drain = Order::Drain { node: node(1) };
+    assert_eq!(warnings_before(&view, &drain).len(), 1);
+    view.details.values_mut().for_each(|details| details.preferred_zones = vec!["a".to_owned()]);
+    assert!(warnings_before(&view, &drain).is_empty());
+}

@@ -11,6 +11,7 @@ use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::Write;
 use haystack_wire::message::plan::{Order, Settings};
 
+use super::sites::prefer_near_site;
 use super::{scenario, start, submit_order};
 use crate::cluster::Cluster;
 use crate::phases::recovery::ask;
@@ -148,9 +149,13 @@ fn no_request_makes_a_zone_critical_without_a_warning() {
         let nodes = 4 + seed as usize % 3;
         let mut scenario = scenario(nodes, 4);
         scenario.shape.zones = [3, 3, 2, 4][seed as usize % 4];
+        scenario.shape.degree = 3;
         scenario.load.think = SECONDS;
         let mut sim = start(seed, scenario, Mutations::none()).unwrap();
-        sim.pass(5 * SECONDS).unwrap();
+        if seed >= 12 {
+            prefer_near_site(&mut sim).unwrap();
+        }
+        sim.pass(70 * SECONDS).unwrap();
         let at = sim.world.dice.index(nodes);
         let [old, new] = [at, (at + 1) % nodes].map(|at| sim.world.id_at(at).unwrap());
         let order = match sim.world.dice.below(6) {
