@@ -117,7 +117,9 @@ impl ReadTable {
         }
         let displaced = shard.insert(now, read)?;
         let len = shard.0.len();
-        let grown = (2 * len).min(shard_buckets(keys));
+        // The reads of a full shard may not all find a place in one that is only a little larger, so the last step is long.
+        let most = shard_buckets(keys);
+        let grown = if 4 * len > most { most } else { 2 * len };
         if grown > len + len / 8 && self.resize(now, at, grown) {
             self.shards[at].insert(now, displaced);
         }
@@ -203,7 +205,9 @@ mod tests {
     fn every_key_of_a_cache_is_remembered_and_appears_in_one_page() {
         for count in [1, 200, 1000, 30_000] {
             let (table, hashes) = filled(count, count.into());
-            assert!((0..).zip(&hashes).all(|(at, hash)| table.age(count, *hash) == Some(count - at)));
+            for (at, hash) in (0..).zip(&hashes) {
+                assert_eq!(table.age(count, *hash), Some(count - at), "key {at} of {count}");
+            }
             let pages = std::iter::successors(Some(table.page(count, 0)), |(_, next)| {
                 Some(table.page(count, (*next)?))
             });
