@@ -96,10 +96,13 @@ impl CacheAccount {
 
     /// What the node's caches must free, given its usage before [`Self::with_copies`].
     pub(super) fn need(&self, usage: MemoryUsage, disk_limit: u64) -> Need {
-        let memory = self.need_within(usage);
+        // If many keys have about the same age, each leader may take its own for the oldest. A large excess is therefore freed
+        // in steps, and they overshoot by little. A small disk does not shorten them, since every step takes room in its log.
+        let step_min = (usage.limit / RESERVE_DIVISOR).max(1);
+        let memory = self.need_within(usage, step_min);
         // The room that writes ask for is memory. Taking it from a lower limit as well would evict far too much.
         let disk = Self { wanted: 0, ..*self }
-            .need_within(MemoryUsage { limit: usage.limit.min(disk_limit), ..usage });
+            .need_within(MemoryUsage { limit: usage.limit.min(disk_limit), ..usage }, step_min);
         Need {
             settled: memory.settled.max(disk.settled),
             copies: memory.copies.max(disk.copies),
@@ -107,7 +110,7 @@ impl CacheAccount {
         }
     }
 
-    fn need_within(&self, usage: MemoryUsage) -> Need {
+    fn need_within(&self, usage: MemoryUsage, step_min: u64) -> Need {
         let unprotected =
             usage.limit.saturating_sub(self.with_copies(usage).without(self.reclaimable()).used);
         // Beside much protected data, the caches still get half of the rest.
@@ -125,9 +128,7 @@ impl CacheAccount {
         // keys can go.
         let of_settled = excess(used, least_room.max(reserve - arrived.min(reserve / 2)));
         let of_copies = excess(usage.without(settled).used, least_room.max(reserve));
-        // If many keys have about the same age, each leader may take its own for the oldest. A large excess is therefore freed
-        // in steps, and they overshoot by little.
-        let step = of_settled.min((usage.limit / RESERVE_DIVISOR).max(of_settled / STEP_DIVISOR).max(1));
+        let step = of_settled.min(step_min.max(of_settled / STEP_DIVISOR));
         let fraction = |bytes: u64, of: u64| bytes.min(of) as f64 / of.max(1) as f64;
         Need {
             settled: fraction(step, settled),
