@@ -322,6 +322,10 @@ impl Cluster {
 
     pub(in crate::node) fn handle_gossip(&mut self, now: Instant, from: SocketAddr, gossip: Gossip) {
         self.check_seniority(now, &gossip);
+        // A removed node's tombstone may have expired, while a lost site can return at any time.
+        if self.state_of(gossip.from) == Some(NodeState::Gone) {
+            self.membership.declare_gone(now, gossip.from);
+        }
         if let Some(swim) = self.membership.swim() {
             swim.handle(now, from, gossip);
         } else {
