@@ -10,10 +10,12 @@
 //! Earlier releases read the first entry of each file. `ca.key` is written first, and the rest follows from it, so
 //! repeating an interrupted step completes it.
 
+use std::path::Path;
+
 use super::bundle::{Bundle, authority_in, installed_configs};
 use super::files::{self, BUNDLE, CA_CERT, CA_KEY, TLS};
 use super::tls::{Authority, is_from_init};
-use super::{refresh, report};
+use super::{CONFIG_DIR, refresh, report};
 use crate::cli::AuthorityCommand;
 use crate::commands::ask::refused;
 use crate::context::{Context, say};
@@ -56,13 +58,15 @@ pub(crate) fn authority(command: &AuthorityCommand, context: &Context) -> Result
     refresh::reload(dir)?;
 
     let (text, json) = files::written(dir, written.iter().copied());
+    let place = if dir == Path::new(CONFIG_DIR) { "" } else { ", with the same --dir" };
     let next = match command {
-        AuthorityCommand::Add(_) => {
-            "Give ca.crt, which lists both CAs, to every application. Then run here: haystackctl authority use"
-        }
-        AuthorityCommand::Use(_) => "Then run here: haystackctl authority retire",
+        AuthorityCommand::Add(_) => format!(
+            "Give ca.crt, which lists both CAs, to every application. Then run here{place}: haystackctl authority use"
+        ),
+        AuthorityCommand::Use(_) => format!("Then run here{place}: haystackctl authority retire"),
         AuthorityCommand::Retire(_) => {
             "Then give ca.crt to every application again. Until it has that file, it still trusts the old CA"
+                .to_owned()
         }
     };
     let text = format!(

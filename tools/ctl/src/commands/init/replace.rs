@@ -7,11 +7,11 @@ use std::path::Path;
 use haystack_input::presets;
 use haystack_wire::keys::KeyRing;
 
-use super::bundle::{Bundle, HOST_SETTINGS};
+use super::bundle::{Bundle, HOST_SETTINGS, authority_in};
 use super::files::{
     self, ADMIN_KEY, BACKUP, BOOTSTRAP, CA_CERT, CA_KEY, CLUSTER_KEY, Files, TLS, TLS_NAMES, USERS, is_config,
 };
-use super::tls::is_from_init;
+use super::tls::{has_names_of, is_from_init};
 use super::{mandate, refresh, statements};
 use crate::cli::Install;
 use crate::clock::unix_ms;
@@ -64,6 +64,9 @@ pub(super) fn outdated_files(
         return Err(refusal(dir, CLUSTER_KEY));
     }
     check_keys_apply(dir, bundle)?;
+    if shares_key {
+        check_authority(dir, bundle)?;
+    }
     let mandate =
         (BOOTSTRAP.to_owned(), mandate::of_install(bundle.get(BOOTSTRAP).unwrap_or_default(), unix_ms()));
     let mut former = Files::new();
@@ -120,13 +123,28 @@ fn check_keys_apply(dir: &Path, bundle: &Bundle) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Refuses a bundle that would bring back a retired CA, which applications no longer trust.
+fn check_authority(dir: &Path, bundle: &Bundle) -> Result<(), Failure> {
+    let own = authority_in(dir).ok().flatten();
+    if bundle.authority().zip(own).is_some_and(|(bundled, own)| bundled.predates(&own)) {
+        return Err(Failure::usage(format!(
+            "the bundle's CA is older than this host's; nothing was written. Run `haystackctl bundle` on a running member, \
+             and install that one. To return to the older CA, first move {CA_CERT} and {CA_KEY} away"
+        )));
+    }
+    Ok(())
+}
+
 /// The certificate for a host that has `served` one so far, where a new host would get the `fresh` one.
 fn certificate(bundle: &Bundle, served: &str, fresh: &str) -> Result<String, Failure> {
-    let Some(authority) = bundle.authority() else { return Ok(fresh.to_owned()) };
-    if !is_from_init(served) {
+    let authority = bundle.authority();
+    // Clients may use any name of the operator's own certificate.
+    let is_successor = authority.is_none() && has_names_of(fresh, served);
+    if !is_from_init(served) && !is_successor {
         say(KEPT_CERTIFICATE);
         return Ok(served.to_owned());
     }
+    let Some(authority) = authority else { return Ok(fresh.to_owned()) };
     Ok(authority.take_over(served, fresh)?.map_or_else(|| served.to_owned(), |it| it.to_pem()))
 }
 

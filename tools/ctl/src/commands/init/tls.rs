@@ -113,6 +113,12 @@ impl Authority {
         if pairs.is_empty() { Err(foreign()) } else { Ok(pairs) }
     }
 
+    /// Whether this authority signs with a key from before that of `other`, and does not know the later one.
+    pub(super) fn predates(&self, other: &Self) -> bool {
+        let created = |it: &Self| validity(&it.certificate).map(|[first, _]| first);
+        !self.has_issued(&other.certificate) && created(self) < created(other)
+    }
+
     /// The certificates that belong to none of these pairs.
     pub(super) fn others(&self, pairs: &[Self]) -> Vec<String> {
         self.certificates().filter(|listed| !pairs.iter().any(|pair| pair.has_issued(listed))).collect()
@@ -160,6 +166,11 @@ pub(super) fn is_from_init(text: &str) -> bool {
         |issuer: &[u8]| issuer.windows(AUTHORITY_NAME.len()).any(|it| it == AUTHORITY_NAME.as_bytes());
     CertificateDer::from_pem_slice(text.as_bytes())
         .is_ok_and(|der| EndEntityCert::try_from(&der).is_ok_and(|it| has_name(it.issuer())))
+}
+
+/// Whether the certificate `new` has every name of the `served` one.
+pub(super) fn has_names_of(new: &str, served: &str) -> bool {
+    names(new).zip(names(served)).is_some_and(|(new, served)| served.iter().all(|name| new.contains(name)))
 }
 
 /// The first and last time of the first certificate in a PEM text, since 1970.
@@ -369,6 +380,27 @@ mod tests {
         }
         assert_eq!(renewed(&authority, Duration::ZERO), None);
         assert_eq!(renewed(&Authority::generate().unwrap(), last), None);
+    }
+
+    #[test]
+    fn an_authority_predates_only_a_later_one_that_it_does_not_list() {
+        let key = generate_key().unwrap();
+        let mut params = authority_params(&key);
+        params.not_before -= DAY;
+        let certificate = pem("CERTIFICATE", params.self_signed(&key).unwrap().der());
+        let mut old = Authority { certificate, key: String::new() };
+        let new = Authority::generate().unwrap();
+        assert!(old.predates(&new) && !new.predates(&old) && !old.predates(&old));
+        old.certificate += &new.certificate;
+        assert!(!old.predates(&new));
+    }
+
+    #[test]
+    fn a_successor_must_have_every_name() {
+        let authority = Authority::generate().unwrap();
+        let [one, both] = ["a", "a b"]
+            .map(|it| authority.issue(it.split(' ').map(str::to_owned).collect()).unwrap().to_pem());
+        assert!(has_names_of(&both, &one) && !has_names_of(&one, &both));
     }
 
     #[test]
