@@ -105,7 +105,7 @@ pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
             who(row)
         )
     });
-    let disks = view.nodes.iter().filter_map(|row| {
+    let disks = view.nodes.iter().filter(|row| row.state != Some(NodeState::Draining)).filter_map(|row| {
         let (shortfall, usage) = view.about(row.node, |it| it.disk_shortfall.zip(it.memory))?;
         Some(format!("{} {}", who(row), small_disk(shortfall, usage.limit)))
     });

@@ -99,8 +99,20 @@ pub fn losses_without_reports(status: Status, details: Details) -> Vec<ZoneLoss>
     of_each_zone(&view, |group| Voters::presumed(group.group, replicas(group), |node| works(&view, node)))
 }
 
-/// The lines for `status` and the page. There are none without zones, or if a majority is already lost.
+/// The lines for `status` and the page.
 pub(crate) fn lines(view: &View) -> Vec<String> {
+    loss_lines(view).into_iter().chain(preference(view)).collect()
+}
+
+fn preference(view: &View) -> Option<String> {
+    let zone = view.base_details().preferred_zones.first()?;
+    let is_usable = forecast::eligible(view).filter_map(|node| view.row(node)).any(|row| row.zone == *zone);
+    let problem = if is_usable { "" } else { ", but all its nodes are down or drained" };
+    Some(format!("the preferred zone is {}{problem}", printable(zone)))
+}
+
+/// There are none without zones, or if a majority is already lost.
+fn loss_lines(view: &View) -> Vec<String> {
     let losses = losses(view);
     if losses.is_empty() || tolerated_failures(view).is_none() {
         return Vec::new();

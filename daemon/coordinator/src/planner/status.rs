@@ -60,7 +60,7 @@ impl Survey<'_> {
         if !paused.is_empty() {
             words.push(format!(
                 "repairs are paused, and these nodes do not answer: {}. Bring them back, remove those that are \
-                 permanently lost, or set pause_repairs to false",
+                 permanently lost, or run `haystackctl config set pause_repairs no`",
                 self.names(&paused)
             ));
         }

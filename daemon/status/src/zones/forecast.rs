@@ -25,7 +25,7 @@ pub(super) struct Change {
 }
 
 /// The nodes that can take replicas.
-fn eligible(view: &View) -> impl Iterator<Item = NodeId> {
+pub(super) fn eligible(view: &View) -> impl Iterator<Item = NodeId> {
     view.members().filter(|row| row.up && row.state == Some(NodeState::Up)).filter_map(|row| row.node)
 }
 
@@ -91,7 +91,7 @@ impl Change {
         let favored = favored(view, &staying);
         if group.group == GroupId::DIRECTORY {
             let size = group.replicas.len();
-            let is_outvoted = (2..=size / 2).contains(&favored.len());
+            let is_outvoted = degree <= SMALL_DIRECTORY && (2..=size / 2).contains(&favored.len());
             degree = if staying.len() < size || is_outvoted { SMALL_DIRECTORY } else { size };
         }
         let (mut next, departing): (Vec<_>, Vec<_>) = present.partition(|node| staying.contains(node));

@@ -94,3 +94,12 @@ fn a_majority_that_stays_in_the_preferred_zone_causes_no_warning() {
     view.details.values_mut().for_each(|details| details.preferred_zones = vec!["a".to_owned()]);
     assert!(warnings_before(&view, &drain).is_empty());
 }
+
+#[test]
+fn the_preferred_zone_is_named_with_its_state() {
+    for (zone, end) in [("a", "the preferred zone is a"), ("c", "down or drained")] {
+        let mut view = view_of([without(zoned("abc"), 3)]);
+        view.details.values_mut().for_each(|details| details.preferred_zones = vec![zone.to_owned()]);
+        assert!(lines(&view).concat().ends_with(end), "{zone}");
+    }
+}

@@ -217,6 +217,12 @@ fn set_preferred_zones(
         }
         say(&format!("warning: {problem}"));
     }
+    if let Some(zone) = zones.first().filter(|_| known.len() == 2) {
+        say(&format!(
+            "with two zones, majorities move to {zone} if it has enough nodes. Its loss then stops service, and can lose \
+             acknowledged writes"
+        ));
+    }
     let mut editor = Editor::over(connection, view, context)?;
     editor.change_with(|_, _, _| Ok(Some(Change::PreferredZones(zones.to_vec()))))?;
     editor.confirm(CATCHES_UP);

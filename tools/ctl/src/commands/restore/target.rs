@@ -449,7 +449,7 @@ fn unaware(status: &Status) -> String {
 
 fn not_empty(evidence: &str) -> Failure {
     refused(&format!(
-        "{evidence}. A restore needs a new, empty cluster, or --prefix to add keys to this one; no key was changed"
+        "{evidence}. A restore needs a new, empty cluster, or --prefix or --db to add keys to this one; no key was changed"
     ))
 }
 
