@@ -125,7 +125,9 @@ fn present(survey: &Survey<'_>) -> Vec<Present> {
     // Two hosts of the preferred zone are a majority of three replicas, but not of five. The directory must still survive as
     // many failures as the partitions do.
     let hosts: BTreeMap<_, _> = candidates.iter().map(|info| (Host::of(info), *info)).collect();
-    let meets_quota = |degree| survey.quota.is_met(hosts.values().copied(), degree);
+    // With too few hosts to separate replicas, each node can take one.
+    let places = if hosts.len() < SEPARATED_MIN { candidates.clone() } else { hosts.into_values().collect() };
+    let meets_quota = |degree| survey.quota.is_met(places.iter().copied(), degree);
     let is_outvoted =
         map.degree as usize <= SEPARATED_MIN && !meets_quota(separated) && meets_quota(SEPARATED_MIN);
     let degree = if is_outvoted { SEPARATED_MIN } else { separated };

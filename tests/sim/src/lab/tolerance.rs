@@ -169,9 +169,14 @@ fn no_request_makes_a_zone_critical_without_a_warning() {
         submit_order(&mut sim, &order).unwrap();
         // The directory takes a minute to shrink.
         sim.pass(80 * SECONDS).unwrap();
-        for (was, is) in zones::losses(&before).into_iter().zip(zones::losses(&view_from(&mut sim, 0))) {
+        let after = view_from(&mut sim, 0);
+        let states = [&before, &after].map(|view| show::text(view, &judge(view), true)).join("\n");
+        for (was, is) in zones::losses(&before).into_iter().zip(zones::losses(&after)) {
             if (is.stops_service, is.loses_data) > (was.stops_service, was.loses_data) {
-                assert!(warnings.contains(&is.zone), "seed {seed}, {order:?}: {is:?}, after {warnings:?}");
+                assert!(
+                    warnings.contains(&is.zone),
+                    "seed {seed}, {order:?}: {is:?}, after {warnings:?}\n{states}"
+                );
                 warned += 1;
             }
         }

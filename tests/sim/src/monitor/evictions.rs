@@ -61,11 +61,13 @@ impl EvictionChecker {
         }
         self.observe(node);
         let tolerance = (WRITE_FACTOR * self.longest_write) as i64;
+        // A key goes whole, however little was needed. It may have been written by several entries.
+        let largest = new.iter().map(|eviction| eviction.value.len()).max().unwrap_or(0) as i64;
         for Eviction { group, key, .. } in new {
             let holders = self.holders.values().filter(|holder| holder.past.contains(group));
             let surplus = holders.filter_map(|holder| holder.surplus).max().unwrap_or(0);
             ensure!(
-                surplus + tolerance >= 0,
+                surplus + tolerance.max(largest) >= 0,
                 Memory,
                 "{key:?} was evicted needlessly: all nodes of group {group} are at least {} bytes below half their limits",
                 -surplus
