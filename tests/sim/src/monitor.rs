@@ -26,7 +26,7 @@ use media::{check_sent, majority_holds};
 #[derive(Debug, Default)]
 pub(crate) struct Monitor {
     pub(crate) clusters: Clusters,
-    evictions: evictions::EvictionChecker,
+    pub(crate) evictions: evictions::EvictionChecker,
     /// The group that started a view in the current loop iteration.
     pub(crate) begun: Option<GroupId>,
     /// Whether the checks are turned off. Set before a forced recovery, after which the reference logs no longer apply.
@@ -63,7 +63,7 @@ impl Monitor {
                     if group == GroupId::DIRECTORY {
                         check_directory(world, injector, who)?;
                     } else {
-                        self.evictions.note_entry(&entry.body);
+                        self.evictions.note_write(entry.body.len() as u64);
                     }
                 }
                 NodeEvent::Ready => world.coverage.add("node", "ready", 1),

@@ -40,15 +40,16 @@ struct Partition {
 pub(crate) struct EvictionChecker {
     holders: BTreeMap<NodeId, Holder>,
     partitions: BTreeMap<GroupId, Partition>,
-    /// The length of the longest log entry.
+    /// The length of the longest write.
     longest_write: u64,
     /// The number of evictions that are checked.
     checked: usize,
 }
 
 impl EvictionChecker {
-    pub(crate) fn note_entry(&mut self, body: &[u8]) {
-        self.longest_write = self.longest_write.max(body.len() as u64);
+    /// Notes a log entry. A schedule announces an unusually long write itself, since room is made before that is logged.
+    pub(crate) fn note_write(&mut self, len: u64) {
+        self.longest_write = self.longest_write.max(len);
     }
 
     /// Checks the evictions that a node has been the first to apply, at the end of its loop iteration.

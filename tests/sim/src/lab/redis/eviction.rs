@@ -231,7 +231,9 @@ fn write_large(seed: u64, mutations: Mutations, key: &str) -> Check {
     lead(sim, partition_of(&sim.world, key), 2)?;
     lead(sim, partition_of(&sim.world, "{a}"), 1)?;
     set_rule(sim, "0:{a}cache:", true)?;
-    run(sim, writes("{a}cache:", OVERFLOW).chain([set(key, LIMIT as usize / 2)])).map(drop)
+    run(sim, writes("{a}cache:", OVERFLOW))?;
+    sim.monitor.evictions.note_write(LIMIT / 2);
+    run(sim, [set(key, LIMIT as usize / 2)]).map(drop)
 }
 
 pub(crate) fn a_large_write_into_a_full_cache(seed: u64, mutations: Mutations) -> Check {
