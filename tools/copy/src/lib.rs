@@ -29,6 +29,7 @@ pub mod fuzz;
 pub mod lines;
 pub mod load;
 pub mod migrate;
+mod rdb;
 pub mod restore;
 mod walk;
 mod writer;

@@ -20,8 +20,6 @@ const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
     (0, b"\xd0\xcf\x11\xe0", "an Excel or other Office document", EXPORT),
     (0, b"SQLite format 3\0", "an SQLite database", EXPORT),
     (0, b"PAR1", "a Parquet file", EXPORT),
-    (0, b"REDIS00", "a Redis RDB snapshot", IMPORT),
-    (0, b"VALKEY0", "a Valkey RDB snapshot", "start a `valkey-server` on it, and use `haystackctl import`"),
     (0, b"%PDF-", "a PDF document", EXPORT),
     (16, b"\xed\xda\x0c\xed", "an etcd (bbolt) snapshot", "export it with `etcdctl get --prefix '' -w json`"),
     (0, b"\xff\xfe\0\0", "UTF-32 text", FROM_UTF32),
@@ -52,6 +50,9 @@ pub(super) fn reject(sample: &[u8]) -> Result<(), String> {
     // Accept plain text before checking signatures, because text may start with one, for example with the key `PAR1`.
     if is_utf8 && !has_controls {
         return Ok(());
+    }
+    if let Some(remedy) = crate::rdb::remedy(sample) {
+        return Err(format!("it is an RDB snapshot; {remedy}"));
     }
     for (offset, signature, name, remedy) in SIGNATURES {
         if sample.get(*offset..).is_some_and(|rest| rest.starts_with(signature)) {

@@ -62,6 +62,12 @@ fn parse(direction: Direction, text: &str) -> Result<Url, Failure> {
         Ok(file) if file.file_type().is_socket() => {
             Ok(Url { address: Some(Address::Unix(text.into())), ..Url::default() })
         }
+        Ok(_)
+            if direction == Direction::Import
+                && let Some(remedy) = crate::rdb::remedy_for_path(text.as_ref()) =>
+        {
+            Err(Failure::usage(format!("`import` reads a running server, not an RDB file; {remedy}")))
+        }
         Ok(_) => Err(Failure::usage(direction.pick(
             "`import` needs the redis:// URL of a running server. For an RDB or append-only file, start a `redis-server` \
              on it first. For a dump, use `haystackctl load`",
