@@ -11,6 +11,7 @@
 
 pub mod clock;
 pub mod context;
+pub mod cue;
 pub mod failure;
 pub mod meter;
 pub mod output;

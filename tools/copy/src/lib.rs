@@ -36,6 +36,6 @@ mod writer;
 
 pub use collections::{NEEDS_LEVEL, check_database, reader};
 pub use fate::{Fate, Settled};
-use haystack_console::{clock, context, failure, meter, output, signals};
+use haystack_console::{clock, context, cue, failure, meter, output, signals};
 use haystack_status::units;
 pub use writer::claims::{JOBS_RETURN, delete_claims, holds_claims};

@@ -6,7 +6,9 @@ pub(crate) mod digest;
 mod direction;
 mod encode;
 mod evictions;
+mod feed;
 mod groups;
+mod history;
 mod keys;
 mod link;
 mod remote;
@@ -14,12 +16,15 @@ mod reply;
 mod report;
 mod sender;
 mod server;
+mod source;
+mod survey;
 mod tls;
 mod transfer;
 mod url;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use haystack_client::AdminTarget;
 use haystack_status::{Levels, counter};
@@ -37,10 +42,12 @@ pub use direction::Direction;
 use keys::Limits;
 use remote::Remote;
 pub use report::MigrationJson;
-use transfer::Transfer;
+use transfer::{Follower, Transfer};
 
 /// The most times that the copy starts over because Redis has restarted.
 const RESTARTS_MAX: u32 = 5;
+/// How long a follower's session tries to reconnect. After that, the follower itself looks for the source's primaries.
+const FOLLOWER_SESSION_PATIENCE: Duration = Duration::from_secs(2);
 
 /// What to import or export.
 pub struct Migration {
@@ -48,6 +55,8 @@ pub struct Migration {
     pub overwrite: bool,
     /// Like `overwrite`, and also deletes the keys that only the destination has.
     pub mirror: bool,
+    /// Whether an import keeps copying changed keys until the operator's cue.
+    pub follow: bool,
     /// Whether to empty a database without confirmation.
     pub yes: bool,
     /// The cluster's database, if its number differs from Redis's.
@@ -86,7 +95,12 @@ pub struct Redis {
 pub fn migrate(direction: Direction, asked: &Migration, context: &Context) -> Result<Exit, Failure> {
     let mut access = Access::new(direction, &asked.redis, context)?;
     access.database = redis_database(direction, access.database, asked.db)?;
+    let patience = access.patience;
+    if asked.follow {
+        access.patience = patience.min(FOLLOWER_SESSION_PATIENCE);
+    }
     let remote = Remote::open(access)?;
+    let name = remote.name.clone();
     let limits = check_cluster(direction, &remote, context)?;
     let mut transfer = Transfer::new(direction, asked, limits, context)?;
     let danger = match direction {
@@ -95,26 +109,36 @@ pub fn migrate(direction: Direction, asked: &Migration, context: &Context) -> Re
     };
     danger.filter(|_| !asked.yes).map_or(Ok(()), |danger| confirm(&danger))?;
     crate::signals::stop_after_cleanup()?;
-    let stop = loop {
-        let result = match direction {
-            Direction::Import => transfer.import(&remote),
-            Direction::Export => transfer.export(&remote),
-        };
-        if !remote.take_restart() || transfer.report.restarts == RESTARTS_MAX {
-            break result.err();
-        }
-        say(&format!("{} has restarted or failed over; starting over", remote.name));
-        transfer.report.start_over();
+    let result = if asked.follow {
+        Follower::new(&mut transfer, remote, patience)?.run()
+    } else {
+        copy_once(direction, &mut transfer, &remote)
     };
-    let report = transfer.finish(stop);
-    say(&report.text(&remote.name));
-    if let Some(prefix) = asked.prefix.as_ref().filter(|_| report.copied + report.kept == 0) {
+    let report = transfer.finish(result.err());
+    say(&report.text(&name));
+    if let Some(prefix) = asked.prefix.as_ref().filter(|_| report.copied + report.kept + report.verified == 0)
+    {
         warn_of_glob(prefix.as_encoded_bytes());
     }
     if context.json {
-        output::json(&report.to_json(&remote.name))?;
+        output::json(&report.to_json(&name))?;
     }
     Ok(report.exit())
+}
+
+/// Copies and verifies all keys, and starts over if Redis restarts meanwhile.
+fn copy_once(direction: Direction, transfer: &mut Transfer<'_>, remote: &Remote) -> Result<(), Failure> {
+    loop {
+        let result = match direction {
+            Direction::Import => transfer.import(remote),
+            Direction::Export => transfer.export(remote),
+        };
+        if !remote.take_restart() || transfer.report.restarts == RESTARTS_MAX {
+            return result;
+        }
+        say(&format!("{} has restarted or failed over; starting over", remote.name));
+        transfer.report.start_over();
+    }
 }
 
 /// Redis's database if only one is copied, given the one that the URL names and the cluster's.

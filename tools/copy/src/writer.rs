@@ -17,6 +17,7 @@ use haystack_elements::Roster;
 use haystack_status::Levels;
 use haystack_wire::layout::part::Part;
 use haystack_wire::level::Feature;
+use haystack_wire::message::data::Test;
 use haystack_wire::message::rows::Type;
 
 use crate::collections::random;
@@ -55,7 +56,7 @@ pub(crate) enum Outcome {
     Written { existed: bool },
     /// The part is stored, and becomes visible with the collection's last part.
     Drafted,
-    /// The key exists, and was left alone.
+    /// The key exists or has failed its condition, and was left alone.
     Kept,
     /// The record was ignored, because an earlier record of its collection was not stored.
     Skipped,
@@ -76,6 +77,8 @@ pub(crate) struct Writer {
     mode: Mode,
     /// Without this, claims are written like any other list.
     pub(crate) claims: Option<Claims>,
+    /// The tests that keys must pass to be written. A key that fails its test is kept.
+    pub(crate) conditions: HashMap<Bytes, Test>,
     /// Whether to check that no member appears in two records of a sorted set. That needs the right to read.
     checks_members: bool,
     /// The collections that lack their last record. `None` if their remaining records are skipped.
@@ -128,6 +131,7 @@ impl Writer {
             } else if let Some((position, record)) = waiting.next_if(|it| has_room && !pipeline.delays(it.1))
             {
                 let mut flight = Flight::new(Cow::Borrowed(record), Stage::Transaction(self.mode, ttl));
+                flight.condition = self.conditions.get(&record.key).cloned();
                 let outcome = self.plan(record, &mut flight).err().map(|outcome| *outcome);
                 pipeline.start(position, flight, outcome);
             } else if pipeline.is_idle() {

@@ -55,7 +55,7 @@ pub(crate) use key::{KeyChange, KeyClient, KeyCommand, KeyRotate};
 pub(crate) use kubernetes::{Kubernetes, KubernetesCommand, Pod};
 pub(crate) use load::Load;
 pub(crate) use lock::Lock;
-pub(crate) use migrate::Migration;
+pub(crate) use migrate::{Import, Migration};
 pub(crate) use restore::Restore;
 pub(crate) use txn::Txn;
 pub(crate) use user::{User, UserCommand};
@@ -169,7 +169,7 @@ pub(crate) enum Command {
     Load(Load),
     /// Copy the keys of a running Redis or Valkey, and verify the copy; exit 1 if any differ
     #[structopt(after_help = migrate::HELP)]
-    Import(Migration),
+    Import(Import),
     /// Copy the keys to a running Redis or Valkey, and verify the copy; exit 1 if any differ
     #[structopt(after_help = migrate::HELP)]
     Export(Migration),

@@ -103,30 +103,45 @@ pub fn read(connection: &mut Connection, keys: &[Bytes], visit: Visit<'_>) -> Re
 
 /// Those of `keys` that do not exist.
 pub(crate) fn absent(connection: &mut Connection, keys: &[Bytes]) -> Result<Vec<Bytes>, Error> {
-    let mut absent = Vec::new();
+    let found = keys.iter().zip(versions(connection, keys)?);
+    Ok(found.filter(|(_, version)| version.is_none()).map(|(key, _)| key.clone()).collect())
+}
+
+/// The version of each key, or `None` if it does not exist.
+pub(crate) fn versions(connection: &mut Connection, keys: &[Bytes]) -> Result<Vec<Option<Version>>, Error> {
+    let mut versions = Vec::new();
     for keys in batches(keys, Bytes::len) {
-        let states = fetch(connection, &Vec::from_iter(keys.iter().map(|key| (key, None))))?;
-        for (key, state) in keys.iter().zip(states) {
-            let state = if matches!(state, State::Unread) { inspect(connection, key)? } else { state };
-            absent.extend(matches!(state, State::Absent).then(|| key.clone()));
+        for (key, state) in keys.iter().zip(fetch_heads(connection, keys, &[Selector::Look])?) {
+            versions.push(
+                match if matches!(state, State::Unread) { inspect(connection, key)? } else { state } {
+                    State::Absent => None,
+                    State::String(item) | State::Collection(item, _) => Some(item.version),
+                    // No key has this version, so a write that depends on it fails.
+                    State::Unread => Some(UNCOMMITTED),
+                },
+            );
         }
     }
-    Ok(absent)
+    Ok(versions)
+}
+
+/// Fetches keys without their values and rows.
+fn fetch_heads(
+    connection: &mut Connection,
+    keys: &[Bytes],
+    selections: &[Selector],
+) -> Result<Vec<State>, Error> {
+    fetch_with(connection, keys.iter(), |positions| {
+        let keys = positions.iter().map(|at| Wanted { key: keys[*at].clone(), needs_value: false }).collect();
+        Request::from(KeyRequest::Fetch { is_peek: false, keys, selections: selections.to_vec() })
+    })
 }
 
 /// The dates of those keys whose expiry was set as one. This needs feature level 5.
 pub(crate) fn dates(connection: &mut Connection, keys: &[Bytes]) -> Result<HashMap<Bytes, Date>, Error> {
     let mut dates = HashMap::new();
     for keys in batches(keys, Bytes::len) {
-        let states = fetch_with(connection, keys.iter(), |positions| {
-            let keys =
-                positions.iter().map(|at| Wanted { key: keys[*at].clone(), needs_value: false }).collect();
-            Request::from(KeyRequest::Fetch {
-                is_peek: false,
-                keys,
-                selections: vec![Selector::Look, Selector::Dates],
-            })
-        })?;
+        let states = fetch_heads(connection, keys, &[Selector::Look, Selector::Dates])?;
         for (key, state) in keys.iter().zip(states) {
             if let State::String(item) | State::Collection(item, _) = state {
                 dates.extend(item.date.map(|date| (key.clone(), date)));

@@ -27,16 +27,31 @@ pub(super) struct Size {
     pub(super) expiring: u64,
 }
 
+impl Size {
+    /// The keys without a time to live.
+    pub(super) const fn permanent(self) -> u64 {
+        self.keys.saturating_sub(self.expiring)
+    }
+}
+
 /// The sizes in `INFO keyspace`, by database.
 pub(super) fn reported(server: &mut Server) -> Result<BTreeMap<u32, Size>, Failure> {
-    let keyspace: String = server.query(cmd("INFO").arg("keyspace"))?;
+    Ok(sizes(&server.query::<String>(cmd("INFO").arg("keyspace"))?))
+}
+
+/// The sizes in a reply to `INFO`, by database.
+pub(super) fn sizes(info: &str) -> BTreeMap<u32, Size> {
     let parse = |line: &str| {
         let (number, fields) = line.strip_prefix("db")?.split_once(':')?;
-        let field =
-            |name: &str| fields.split(',').find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok());
+        let field = |name| field(fields, name);
         Some((number.parse().ok()?, Size { keys: field("keys=")?, expiring: field("expires=").unwrap_or(0) }))
     };
-    Ok(keyspace.lines().filter_map(parse).collect())
+    info.lines().filter_map(parse).collect()
+}
+
+/// The number after `name` in a value of `INFO` such as `keys=3,expires=0`.
+pub(super) fn field(fields: &str, name: &str) -> Option<u64> {
+    fields.split(',').find_map(|field| field.strip_prefix(name)?.parse().ok())
 }
 
 /// The size of the selected database, or zero if the server refuses to tell.

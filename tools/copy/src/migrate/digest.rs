@@ -2,14 +2,19 @@
 
 use bytes::Bytes;
 use haystack_elements::{elements_of, groups_of};
-use haystack_wire::layout::stream::Metadata;
 use haystack_wire::layout::stream::groups::{self, Consumer, Group, Pending};
+use haystack_wire::layout::stream::{Id, Metadata};
 use haystack_wire::message::data::Date;
 use haystack_wire::message::rows::{Row, Type};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::server::Features;
 use crate::lines::Record;
+
+/// Without dates, a copy is current if it expires at most this much before or after its original. Reading a time to live
+/// is inexact, and writing one adds the time of the write.
+const EARLY_MS_MAX: u64 = 100;
+const LATE_MS_MAX: u64 = 1000;
 
 /// A summary of one key. It does not depend on how the elements are divided into records.
 #[derive(Debug, Default)]
@@ -24,6 +29,7 @@ pub(crate) struct Digest {
     /// The like for what older versions of Redis do not report.
     delivery_times: u64,
     counters: u64,
+    last_id: Id,
     /// The hash of each group, and its number of entries read. They join `counters` with the stream's last part.
     entries_read: Vec<(u64, u64)>,
     /// When the key expires, in milliseconds since the start of the transfer.
@@ -42,6 +48,13 @@ impl Digest {
     pub(crate) fn has_contents_of(&self, other: &Self) -> bool {
         let contents = |key: &Self| (key.kind, key.length, key.sum, key.groups, key.is_whole);
         contents(self) == contents(other)
+    }
+
+    /// A hash of what the server reports about a stream, apart from its entries and its expiry.
+    pub(super) fn stream_state(&self, features: Features) -> u64 {
+        let delivery_times = if features.has_delivery_times { self.delivery_times } else { 0 };
+        let counters = if features.has_stream_counters { self.counters } else { 0 };
+        [self.last_id.ms, self.last_id.seq, delivery_times, counters].into_iter().fold(self.groups, mix)
     }
 
     /// Adds a record whose time to live counts from the start of the transfer.
@@ -63,6 +76,7 @@ impl Digest {
             // A stream that has never had an entry stores no metadata, so only the decoded form is comparable.
             let stream = Metadata::decode(&part.metadata);
             self.sum = chain(self.sum, &stream.last_id.subkey());
+            self.last_id = stream.last_id;
             // Newer servers cap a group's count at the stream's.
             let groups =
                 self.entries_read.drain(..).map(|(hash, read)| mix(hash, read.min(stream.entries_added)));
@@ -134,6 +148,19 @@ pub(super) fn difference(
     }
 }
 
+/// Whether copying a key again would change nothing. Unlike [`difference`], this accepts no other date, and no copy that
+/// expires noticeably early.
+pub(super) fn is_current(source: &Digest, copy: &Digest, features: Features) -> bool {
+    let has_same_expiry = match (source.deadline_ms, copy.deadline_ms) {
+        _ if source.date.is_some() => source.date == copy.date,
+        (Some(theirs), Some(ours)) => theirs <= ours + EARLY_MS_MAX && ours <= theirs + LATE_MS_MAX,
+        (theirs, ours) => theirs == ours,
+    };
+    source.is_whole
+        && has_same_expiry
+        && difference(Some(source), Some(copy), 0, u64::MAX / 2, features).is_none()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -158,6 +185,18 @@ mod tests {
             let [a, b] = [a, b].map(|elements| digest(kind, elements, None));
             assert_eq!(difference(Some(&a), Some(&b), 0, 0, Features::ALL).is_some(), differs, "{kind}");
         }
+    }
+
+    #[test]
+    fn a_copy_whose_original_was_renewed_for_a_moment_is_not_current() {
+        let [original, early, late, never] =
+            [Some(9000), Some(8000), Some(9500), None].map(|ttl| digest("set", r#""a""#, ttl));
+        assert_eq!(
+            [&early, &late, &never].map(|copy| is_current(&original, copy, Features::ALL)),
+            [false, true, false]
+        );
+        let dated = |ms| Digest { date: Date::new(ms), ..digest("set", r#""a""#, Some(9000)) };
+        assert_eq!([7, 8].map(|ms| is_current(&dated(7), &dated(ms), Features::ALL)), [true, false]);
     }
 
     #[test]

@@ -58,6 +58,10 @@ impl ClusterEvictions {
         Ok(())
     }
 
+    pub(super) const fn has_evicted(&self) -> bool {
+        self.has_evicted
+    }
+
     /// Whether a rule lets a stored key be evicted.
     pub(super) fn is_cached(&self, key: &[u8], has_ttl: bool) -> bool {
         self.rules.covers(key, || has_ttl)

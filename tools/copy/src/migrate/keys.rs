@@ -52,6 +52,8 @@ pub(super) struct Reader {
     pub(super) database: Database,
     pub(super) limits: Limits,
     pub(super) origin: Instant,
+    /// Whether to read only streams, and of them only the IDs and consumer groups.
+    pub(super) skips_entries: bool,
 }
 
 /// The progress of reading one key.
@@ -161,6 +163,9 @@ impl Reader {
                 return false;
             }
             let sized = key.set_size(length.unwrap_or(Value::Nil), memory, features);
+            if self.skips_entries {
+                key.skip_entries();
+            }
             if !self.limits.allows_groups && key.groups.take().is_some() {
                 batch.problems.push((self.database.key(&key.name), Cause::ConsumerGroups.into()));
             }
@@ -186,6 +191,7 @@ impl Reader {
         let text: String = decode(reply)?;
         match (Type::ALL.into_iter().find(|kind| kind.name() == text), &*text) {
             (_, "none") => Ok(None),
+            (kind, _) if self.skips_entries && kind != Some(Type::Stream) => Ok(None),
             (kind @ Some(_), _) | (kind, "string") => {
                 Ok(Some(Reading { name: name.clone(), kind, ..Reading::default() }))
             }
@@ -330,6 +336,13 @@ impl Reading {
         Ok(())
     }
 
+    /// Makes the read of a stream's entries begin after the highest possible ID.
+    fn skip_entries(&mut self) {
+        self.length = 0;
+        self.page = None;
+        self.cursor = Some("+".to_owned());
+    }
+
     /// The problem if the key ends early with a last page of this length. Comparing two reads cannot find a source that
     /// truncates its replies.
     fn shortfall(&self, page: usize) -> Option<Problem> {
@@ -433,7 +446,7 @@ mod tests {
     #[test]
     fn a_module_type_is_reported_by_its_name() {
         let limits = Limits { value_bytes: 1, allows_groups: true, allows_dates: true };
-        let reader = Reader { database: Database::default(), limits, origin: now() };
+        let reader = Reader { database: Database::default(), limits, origin: now(), skips_entries: false };
         let problem = reader.classify(&"key".into(), Value::SimpleString("ReJSON-RL".into())).err();
         assert_eq!(problem, Some(Cause::Module.with("ReJSON-RL")));
     }

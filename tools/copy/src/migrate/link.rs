@@ -15,8 +15,8 @@ use super::url::Address;
 pub(super) const TRANSIENT_CODES: [&str; 8] =
     ["LOADING", "BUSY", "MASTERDOWN", "CLUSTERDOWN", "READONLY", "TRYAGAIN", "NOTAPPLIED", "UNCERTAIN"];
 
-trait Stream: Read + Write {}
-impl<T: Read + Write> Stream for T {}
+trait Stream: Read + Write + Send {}
+impl<T: Read + Write + Send> Stream for T {}
 
 pub(super) struct Link {
     stream: Box<dyn Stream>,
@@ -64,16 +64,24 @@ impl Link {
 
     /// Sends a pipeline of `count` commands. After an error, the connection must not be used again.
     pub(super) fn exchange(&mut self, packed: &[u8], count: usize) -> RedisResult<Vec<Value>> {
-        self.stream.write_all(packed).and_then(|()| self.stream.flush())?;
-        let receive = |_| match self.parser.parse_value(&mut self.stream)? {
+        self.send(packed)?;
+        (0..count).map(|_| self.receive()).collect()
+    }
+
+    pub(super) fn send(&mut self, packed: &[u8]) -> RedisResult<()> {
+        Ok(self.stream.write_all(packed).and_then(|()| self.stream.flush())?)
+    }
+
+    /// Waits for one reply or message. An error reply that concerns the whole server is an error.
+    pub(super) fn receive(&mut self) -> RedisResult<Value> {
+        match self.parser.parse_value(&mut self.stream)? {
             Value::ServerError(error)
                 if error.code() == "NOAUTH" || TRANSIENT_CODES.contains(&error.code()) =>
             {
                 Err(error.into())
             }
             reply => Ok(reply),
-        };
-        (0..count).map(receive).collect()
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use super::url::{Address, DEFAULT_HOST};
 use crate::context::say;
 use crate::failure::Failure;
 
+#[derive(Clone)]
 pub(super) struct Remote {
     /// The address that the user gave.
     pub(super) name: String,
@@ -24,10 +25,12 @@ pub(super) struct Remote {
     /// The numbers of function libraries and of loaded scripts.
     pub(super) libraries: u64,
     pub(super) scripts: u64,
+    pub(super) is_cluster: bool,
     /// The only server, or the primaries of a cluster.
     nodes: Vec<Node>,
 }
 
+#[derive(Clone)]
 struct Node {
     endpoint: Rc<Endpoint>,
     slots: Vec<RangeInclusive<u16>>,
@@ -37,7 +40,9 @@ struct Node {
 
 /// One database of one server.
 pub(super) struct Shard<'a> {
-    node: &'a Node,
+    pub(super) remote: &'a Remote,
+    /// The server's position in [`Remote::endpoints`].
+    pub(super) node: usize,
     pub(super) number: u32,
     /// The number of keys that the server reported, which may be wrong.
     pub(super) keys: u64,
@@ -47,9 +52,26 @@ pub(super) struct Shard<'a> {
 
 impl Remote {
     pub(super) fn open(access: Access) -> Result<Self, Failure> {
+        Self::open_at(access.address.clone(), access.into())
+    }
+
+    /// Finds the present primaries, through any server that is known.
+    pub(super) fn reopen(&self) -> Result<Self, Failure> {
+        if !self.is_cluster {
+            self.take_restart();
+            return Ok(self.clone());
+        }
+        let access = &self.nodes[0].endpoint.access;
+        let open = |address: &Address| Self::open_at(address.clone(), Rc::clone(access));
+        let found =
+            self.endpoints().fold(open(&access.address), |found, it| found.or_else(|_| open(&it.address)));
+        Ok(Self { name: self.name.clone(), ..found? })
+    }
+
+    fn open_at(address: Address, access: Rc<Access>) -> Result<Self, Failure> {
         let direction = access.direction;
         let only = access.database;
-        let endpoint = Endpoint::new(access.address.clone(), access.into());
+        let endpoint = Endpoint::new(address, access);
         // A database that does not exist must not pass for an empty one.
         let mut server = Server::connect(&endpoint, only.unwrap_or(0))?;
         if server.is("redis_mode", "sentinel") || server.is("server_mode", "sentinel") {
@@ -64,7 +86,8 @@ impl Remote {
             say("warning: this port shows only database 0; name the `resp` port to copy the others too");
         }
         let name = node.endpoint.address.to_string();
-        let nodes = if is_cluster || server.redirects()? {
+        let is_cluster = is_cluster || server.redirects()?;
+        let nodes = if is_cluster {
             node.primaries(&mut server)?
         } else if direction == Direction::Export && server.is("role", "slave") {
             return Err(node.endpoint.refusal("it is a replica. Name the primary"));
@@ -76,29 +99,57 @@ impl Remote {
         };
         let [libraries, scripts] =
             ["number_of_libraries", "number_of_cached_scripts"].map(|name| server.fact(name).unwrap_or(0));
-        Ok(Self { name, cluster_id, libraries, scripts, nodes })
+        Ok(Self { name, cluster_id, libraries, scripts, is_cluster, nodes })
+    }
+
+    /// The only server, or the primaries.
+    pub(super) fn endpoints(&self) -> impl Iterator<Item = &Rc<Endpoint>> {
+        self.nodes.iter().map(|node| &node.endpoint)
+    }
+
+    /// Whether all databases are selected, rather than one.
+    pub(super) fn has_all_databases(&self) -> bool {
+        self.nodes[0].endpoint.access.database.is_none()
+    }
+
+    /// A database that exists, without its size.
+    pub(super) const fn shard(&self, node: usize, number: u32) -> Shard<'_> {
+        Shard { remote: self, node, number, keys: 0, exists: true }
+    }
+
+    /// Whether a primary still serves the same slots, by its own account. `server` is a session with it.
+    pub(super) fn has_same_slots(&self, node: usize, server: &mut Server) -> Result<bool, Failure> {
+        let node = &self.nodes[node];
+        let is_same = |it: &Node| it.endpoint.address == node.endpoint.address && it.slots == node.slots;
+        Ok(!self.is_cluster || node.primaries(server)?.iter().any(is_same))
+    }
+
+    /// The server that has exactly the slots of a server of `earlier`.
+    pub(super) fn successor(&self, earlier: &Self, node: usize) -> Option<usize> {
+        self.nodes.iter().position(|it| it.slots == earlier.nodes[node].slots)
     }
 
     /// The selected databases, including empty ones. `is_strict` is that of [`databases::find`].
     pub(super) fn shards(&self, is_strict: bool) -> Result<Vec<Shard<'_>>, Failure> {
         let mut shards = Vec::new();
-        for node in &self.nodes {
+        for (position, node) in self.nodes.iter().enumerate() {
+            let shard = |number| self.shard(position, number);
             if let Some(number) = node.endpoint.access.database {
                 let keys = node.size(&mut Server::connect(&node.endpoint, number)?, number)?.keys;
-                shards.push(Shard { node, number, keys, exists: true });
+                shards.push(Shard { keys, ..shard(number) });
                 continue;
             }
             let found = databases::find(Server::connect(&node.endpoint, 0)?, is_strict)?;
             let absent = (0..u32::from(Database::COUNT)).filter(|number| !found.contains_key(number));
-            shards.extend(absent.map(|number| Shard { node, number, keys: 0, exists: false }));
-            shards.extend(found.into_iter().map(|(number, keys)| Shard { node, number, keys, exists: true }));
+            shards.extend(absent.map(|number| Shard { exists: false, ..shard(number) }));
+            shards.extend(found.into_iter().map(|(number, keys)| Shard { keys, ..shard(number) }));
         }
         Ok(shards)
     }
 
     /// Whether a session has failed since the last call because its server was replaced.
     pub(super) fn take_restart(&self) -> bool {
-        self.nodes.iter().any(|node| node.endpoint.has_restarted.take())
+        self.endpoints().filter(|endpoint| endpoint.has_restarted.take()).count() > 0
     }
 }
 
@@ -139,18 +190,22 @@ impl Node {
 }
 
 impl Shard<'_> {
+    fn server(&self) -> &Node {
+        &self.remote.nodes[self.node]
+    }
+
     pub(super) fn connect(&self) -> Result<Server, Failure> {
-        Server::connect(&self.node.endpoint, self.number)
+        Server::connect(&self.server().endpoint, self.number)
     }
 
     /// Asks `server`, a connection to this database, for the current size.
     pub(super) fn size(&self, server: &mut Server) -> Result<Size, Failure> {
-        self.node.size(server, self.number)
+        self.server().size(server, self.number)
     }
 
     /// Whether this server would hold a key with this name.
     pub(super) fn owns(&self, name: &[u8]) -> bool {
         let slot = slot_of(name).0;
-        self.node.slots.iter().any(|slots| slots.contains(&slot))
+        self.server().slots.iter().any(|slots| slots.contains(&slot))
     }
 }

@@ -121,7 +121,7 @@ impl Cause {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Problem {
-    cause: Cause,
+    pub(super) cause: Cause,
     detail: Option<String>,
 }
 
@@ -202,6 +202,10 @@ pub(super) struct Report {
     pub(super) elapsed: Duration,
     /// Whether the destination may have changed in ways that the counts do not show.
     pub(super) is_uncertain: bool,
+    /// Whether applications may have begun to use the destination, so that another import would destroy their writes.
+    pub(super) may_be_live: bool,
+    /// For a follower that has finished, the time since its cue.
+    pub(super) pause: Option<Duration>,
     /// The times that the copy started over.
     pub(super) restarts: u32,
     /// The source's function libraries and loaded scripts, which are not copied.
@@ -221,6 +225,27 @@ pub(super) struct Report {
 impl Report {
     pub(super) fn new(direction: Direction, is_mirror: bool) -> Self {
         Self { direction, is_mirror, ..Self::default() }
+    }
+
+    /// An empty report of the same kind.
+    pub(super) fn blank(&self) -> Self {
+        Self::new(self.direction, self.is_mirror)
+    }
+
+    pub(super) fn causes(&self) -> impl Iterator<Item = Cause> {
+        self.problems.keys().copied()
+    }
+
+    pub(super) fn has_problems(&self) -> bool {
+        !self.problems.is_empty()
+    }
+
+    /// Each kind of problem with its remedy and examples, after a line feed.
+    pub(super) fn problems_text(&self) -> String {
+        self.problems
+            .iter()
+            .map(|(cause, affected)| affected.text(&cause.describe(self.direction).1))
+            .collect()
     }
 
     /// Forgets what was compared, but not what was changed.
@@ -322,15 +347,24 @@ impl Report {
             };
             text += &self.extra.text(&format!("found only in {destination}, and kept{reason}"));
         }
-        text.extend(
-            self.problems.iter().map(|(cause, affected)| affected.text(&cause.describe(direction).1)),
-        );
+        text += &self.problems_text();
         match &self.stop {
+            Some(stop) if self.may_be_live => format!(
+                "{text}\nthe import has STOPPED: {}\nIf applications already use the cluster, do NOT import again: that \
+                 would overwrite their writes. Otherwise, keep them away from it, and import again with --mirror",
+                stop.message
+            ),
             Some(stop) => format!(
                 "{text}\nthe {verb} is NOT complete: {}\nRun the same command again to continue",
                 stop.message
             ),
-            None if self.problems.is_empty() => text,
+            None if self.problems.is_empty() => match self.pause.map(|pause| pause.as_secs_f64()) {
+                Some(pause) => format!(
+                    "{text}\nfinished in {pause:.2} s, in which the source took no write. Start the applications on the \
+                     cluster now"
+                ),
+                None => text,
+            },
             None => format!("{text}\n{destination} DIFFERS from the source in these keys"),
         }
     }
@@ -353,6 +387,7 @@ impl Report {
             verified: self.verified,
             evicted: self.evicted.len() as u64,
             seconds: self.elapsed.as_secs_f64(),
+            pause_seconds: self.pause.map(|pause| pause.as_secs_f64()),
             left_behind: LeftBehind { function_libraries: self.libraries, scripts: self.scripts },
             extra: self.extra.to_json(),
             problems: problems.collect(),
@@ -383,12 +418,16 @@ pub struct MigrationJson<'a> {
     kept: u64,
     /// The number of keys that `--mirror` deleted.
     deleted: u64,
-    /// The number of keys that were equal on both sides.
+    /// The number of keys that were equal on both sides. With `--follow`, a key counts here and in `copied` each time
+    /// that it is copied.
     verified: u64,
     /// The number of cached keys that one side has evicted meanwhile.
     evicted: u64,
     /// The time that the command took.
     seconds: f64,
+    /// For `import --follow`: the time from the request to finish until the end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pause_seconds: Option<f64>,
     /// What the source has besides keys, which is not copied.
     left_behind: LeftBehind,
     /// The keys that only the destination has, and that were kept.

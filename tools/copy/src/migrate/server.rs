@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use haystack_wire::message::rows::Type;
 use redis::{Cmd, FromRedisValue, InfoDict, RedisError, RedisResult, ServerError, Value, cmd};
 
 use super::access::Access;
@@ -306,12 +307,23 @@ impl Server {
     /// Passes the names of all keys to `visit`, in batches. A name may occur twice if the server resizes its table.
     pub(super) fn scan(
         &mut self,
+        visit: impl FnMut(&mut Self, Vec<Bytes>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        self.scan_type(None, visit)
+    }
+
+    /// Like [`Self::scan`], for the keys of one type if that is given. The filter needs Redis 6.
+    pub(super) fn scan_type(
+        &mut self,
+        kind: Option<Type>,
         mut visit: impl FnMut(&mut Self, Vec<Bytes>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
+        let filter = kind.map(|kind| ("TYPE", kind.name()));
         let mut cursor = "0".to_owned();
         loop {
             let mut names: Vec<Vec<u8>>;
-            (cursor, names) = self.query(cmd("SCAN").arg(&cursor).arg("COUNT").arg(SCAN_COUNT))?;
+            (cursor, names) =
+                self.query(cmd("SCAN").arg(&cursor).arg("COUNT").arg(SCAN_COUNT).arg(filter))?;
             names.sort_unstable();
             names.dedup();
             visit(self, names.into_iter().map(Bytes::from).collect())?;

@@ -1,18 +1,19 @@
 //! What the passes of an import and of an export share.
 
 mod export;
+mod follow;
 mod import;
 mod mirror;
 mod verify;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use haystack_client::{BlockingClient, Connection, Entry, ListOptions};
 use haystack_wire::database::Database;
 
-use super::Migration;
+use super::databases::Size;
 use super::digest::{Digest, difference};
 use super::direction::Direction;
 use super::evictions::{ClusterEvictions, RedisEvictions};
@@ -20,6 +21,7 @@ use super::keys::{Batch, Limits, Reader};
 use super::remote::Shard;
 use super::report::{Cause, Report};
 use super::server::{Presence, Server};
+use super::{Migration, history};
 use crate::clock::{now, unix_ms};
 use crate::collections::reader::{self, ReadError, Visit};
 use crate::collections::spool::Spool;
@@ -29,6 +31,7 @@ use crate::lines::Record;
 use crate::meter::Meter;
 use crate::signals::has_stop_signal;
 use crate::writer::{Mode, Writer};
+pub(super) use follow::Follower;
 
 /// The number of the cluster's keys that are looked up in Redis at once.
 const LOOKUP_KEYS: usize = 2048;
@@ -50,6 +53,8 @@ pub(super) struct Transfer<'a> {
     limits: Limits,
     start: Instant,
     meter: Meter,
+    /// What the meter shows instead of the counts.
+    status: Option<String>,
     /// The bytes that were read, which show progress within a large collection.
     read_bytes: u64,
     pub(super) report: Report,
@@ -62,7 +67,7 @@ impl<'a> Transfer<'a> {
         limits: Limits,
         context: &'a Context,
     ) -> Result<Self, Failure> {
-        let mode = if asked.overwrite || asked.mirror { Mode::Overwrite } else { Mode::Keep };
+        let mode = if asked.overwrite || asked.mirror || asked.follow { Mode::Overwrite } else { Mode::Keep };
         Ok(Self {
             context,
             direction,
@@ -76,6 +81,7 @@ impl<'a> Transfer<'a> {
             limits,
             start: now(),
             meter: Meter::new(),
+            status: None,
             read_bytes: 0,
             report: Report::new(direction, asked.mirror),
         })
@@ -112,7 +118,7 @@ impl<'a> Transfer<'a> {
     }
 
     const fn reader(&self, database: Database) -> Reader {
-        Reader { database, limits: self.limits, origin: self.start }
+        Reader { database, limits: self.limits, origin: self.start, skips_entries: false }
     }
 
     /// Pairs Redis's databases with the cluster's, where there is one.
@@ -140,6 +146,11 @@ impl<'a> Transfer<'a> {
         spool.push(names).map_err(|error| self.context.failure(&error, false))
     }
 
+    /// The prefix of a database's selected keys in the cluster.
+    fn stored_prefix(&self, database: Database) -> Bytes {
+        [database.prefix(), self.prefix].concat().into()
+    }
+
     /// Passes the cluster's keys that belong to `shard` to `visit`, in batches. Internal keys are left out.
     fn list_cluster(
         &mut self,
@@ -147,8 +158,7 @@ impl<'a> Transfer<'a> {
         database: Database,
         mut visit: impl FnMut(&mut Self, Vec<Entry>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let mut list =
-            self.client.list_with(ListOptions::prefix([database.prefix(), self.prefix].concat()).keys_only());
+        let mut list = self.client.list_with(ListOptions::prefix(self.stored_prefix(database)).keys_only());
         loop {
             self.progress(&[])?;
             let entries: Result<Vec<_>, _> = list.by_ref().take(LOOKUP_KEYS).collect();
@@ -160,6 +170,10 @@ impl<'a> Transfer<'a> {
                 .retain(|it| Database::showing(&it.key) == Some(database) && shard.owns(&name_of(&it.key)));
             visit(self, entries)?;
         }
+    }
+
+    fn cluster_counts(&mut self) -> Result<BTreeMap<Database, Size>, Failure> {
+        history::sizes(&mut self.connection).map_err(|error| self.context.failure(&error, false))
     }
 
     /// Those of `names` that the cluster does not have.
@@ -265,6 +279,9 @@ impl<'a> Transfer<'a> {
         self.read_bytes += records.iter().map(Record::bytes).sum::<usize>() as u64;
         let Report { total, copied, kept, verified, .. } = self.report;
         self.meter.show(|| {
+            if let Some(status) = &self.status {
+                return status.clone();
+            }
             let read = crate::units::about(self.read_bytes);
             format!(
                 "of about {total} keys, copied {copied}, kept {kept} and verified {verified}; read {read}"

@@ -90,6 +90,8 @@ pub(crate) struct Flight<'a> {
     /// The parts that remain to be written, one transaction each. Empty for a string.
     pub(super) parts: VecDeque<Part>,
     pub(super) draft: Option<Box<Draft>>,
+    /// What a transaction requires of the key, besides its mode.
+    pub(super) condition: Option<Test>,
     /// Whether the draft's members must be checked before the last part.
     pub(super) needs_check: bool,
     /// The number of records that the pipeline had written at the latest request.
@@ -106,6 +108,7 @@ impl<'a> Flight<'a> {
             stage,
             parts: VecDeque::new(),
             draft: None,
+            condition: None,
             needs_check: false,
             written_before: 0,
             resolving: None,
@@ -153,9 +156,8 @@ impl<'a> Flight<'a> {
             (Some(part), None) => Transaction::single(key.clone(), draft::edit(part, Base::Empty, expiry)),
             (Some(part), Some(draft)) => draft.transaction(key, part, expiry),
         };
-        if mode == Mode::Keep {
-            transaction.conditions.push(Condition { key: key.clone(), test: Test::Absent });
-        }
+        let tests = (mode == Mode::Keep).then_some(Test::Absent).into_iter().chain(self.condition.clone());
+        transaction.conditions.extend(tests.map(|test| Condition { key: key.clone(), test }));
         data::Request::Transaction(transaction)
     }
 

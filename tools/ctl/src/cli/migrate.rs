@@ -14,7 +14,8 @@ pub(super) const HELP: &str = "REDIS:
     comes from --askpass, --password-file, --pass, the URL, $VALKEYCLI_AUTH or $REDISCLI_AUTH, in that order. Other
     users of this host can see --pass and the URL. A lost connection is retried for 1min, or for --timeout
 
-    The source is only read. Stop its writers first: later changes are reported, not copied
+    The source is only read. Stop its writers first, or use `import --follow`: otherwise, later changes are reported,
+    not copied
 
 EXIT STATUS:
     0        every key of the source is in the destination, with the same contents and expiry. With --mirror, the
@@ -22,6 +23,17 @@ EXIT STATUS:
     1        some keys differ or cannot be copied, or a signal stopped the command; the report gives the remedies
     2, 3, 5  as for other commands; nothing was written
     4        the command stopped after writing or deleting some keys; run it again";
+
+/// Arguments of `import`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Import {
+    /// Copy while the source's writers run, and keep copying their changes. Once it is ready, stop the writers, and
+    /// press Enter or send SIGUSR1 to finish. Needs --mirror if the cluster already has keys
+    #[structopt(long)]
+    pub(crate) follow: bool,
+    #[structopt(flatten)]
+    pub(crate) migration: Migration,
+}
 
 /// Arguments of `import` and `export`.
 #[derive(Debug, StructOpt)]
@@ -121,11 +133,18 @@ pub(super) fn expand_host_flag(args: impl IntoIterator<Item = OsString>) -> Vec<
     args
 }
 
+impl From<&Import> for haystack_copy::migrate::Migration {
+    fn from(asked: &Import) -> Self {
+        Self { follow: asked.follow, ..(&asked.migration).into() }
+    }
+}
+
 impl From<&Migration> for haystack_copy::migrate::Migration {
     fn from(asked: &Migration) -> Self {
         Self {
             overwrite: asked.overwrite,
             mirror: asked.mirror,
+            follow: false,
             yes: asked.yes,
             db: asked.db,
             prefix: asked.prefix.clone(),

@@ -6,14 +6,24 @@ use haystack_wire::message::data::TTL_MAX_MS;
 
 use super::super::keys::{Batch, Reader};
 use super::super::remote::{Remote, Shard};
-use super::super::report::Cause;
+use super::super::report::{Cause, Problem};
+use super::super::source::lost_keys;
 use super::{Transfer, name_of};
 use crate::collections::spool::Spool;
 use crate::context::say;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::lines::Record;
 use crate::output::count;
 use crate::writer::Outcome;
+
+/// What became of some records, by stored key.
+#[derive(Default)]
+pub(super) struct Stored {
+    pub(super) written: Vec<Bytes>,
+    /// The keys that were left alone, because they exist or have failed their condition.
+    pub(super) kept: Vec<Bytes>,
+    pub(super) problems: Vec<(Bytes, Problem)>,
+}
 
 impl Transfer<'_> {
     /// Returns a warning if `--mirror` would delete everything.
@@ -42,11 +52,7 @@ impl Transfer<'_> {
         let total = shards.iter().map(|shard| shard.keys).sum();
         if self.report.restarts > 0 && total < self.report.total {
             // What remains must not replace or delete the keys that the cluster has.
-            let before = self.report.total;
-            let message = format!(
-                "the source had {before} keys before its restart, but now has {total}. Check that it has lost no data"
-            );
-            return Err(Failure::new(Exit::No, message));
+            return Err(lost_keys(self.report.total, total));
         }
         self.report.total = total;
         say(&match total {
@@ -102,32 +108,49 @@ impl Transfer<'_> {
     fn write(
         &mut self,
         reader: &Reader,
-        Batch { records, mut problems }: Batch,
+        Batch { records, problems }: Batch,
         kept: &mut Vec<Bytes>,
     ) -> Result<(), Failure> {
-        self.progress(&records)?;
+        let mut stored = Stored { problems, ..Stored::default() };
+        let result = self.store(reader, &records, &mut stored);
+        self.report.kept += stored.kept.len() as u64;
+        kept.extend(stored.kept.iter().map(name_of));
+        stored
+            .problems
+            .into_iter()
+            .for_each(|(key, problem)| self.report.add(reader.database, &key, problem));
+        result
+    }
+
+    /// Writes records, and adds their outcomes to `stored` even if one has failed.
+    pub(super) fn store(
+        &mut self,
+        reader: &Reader,
+        records: &[Record],
+        stored: &mut Stored,
+    ) -> Result<(), Failure> {
+        self.progress(records)?;
         let remaining =
             |record: &Record| Some(record.ttl_ms?.saturating_sub(reader.elapsed_ms()).clamp(1, TTL_MAX_MS));
-        let outcomes = self.writer.write(&mut self.connection, &records, &remaining);
+        let outcomes = self.writer.write(&mut self.connection, records, &remaining);
         let mut stop = None;
-        for (Record { key, .. }, outcome) in records.into_iter().zip(outcomes) {
+        for (key, outcome) in records.iter().map(|record| record.key.clone()).zip(outcomes) {
             match outcome {
                 Outcome::Written { existed } => {
                     self.report.copied += 1;
                     self.report.overwritten += u64::from(existed);
+                    stored.written.push(key);
                 }
-                Outcome::Kept => {
-                    self.report.kept += 1;
-                    kept.push(name_of(&key));
-                }
+                Outcome::Kept => stored.kept.push(key),
                 Outcome::Drafted | Outcome::Skipped | Outcome::NotSent => {}
-                Outcome::Invalid(reason) => problems.push((key, Cause::Changed.with(reason))),
-                Outcome::Oversized(error) => problems.push((key, Cause::TooLarge.with(error.to_string()))),
+                Outcome::Invalid(reason) => stored.problems.push((key, Cause::Changed.with(reason))),
+                Outcome::Oversized(error) => {
+                    stored.problems.push((key, Cause::TooLarge.with(error.to_string())))
+                }
                 Outcome::Failed(error) => stop = stop.or(Some(error)),
                 Outcome::Unknown(_, error) => stop = Some(error),
             }
         }
-        problems.into_iter().for_each(|(key, problem)| self.report.add(reader.database, &key, problem));
         stop.map_or(Ok(()), |error| Err(self.context.failure(&error, true)))
     }
 }

@@ -74,18 +74,25 @@ impl Transfer<'_> {
     }
 
     fn delete(&mut self, database: Database, names: &[Bytes]) -> Result<(), Failure> {
-        let map = self.client.map().map_err(|error| self.context.client_failure(&error, false))?;
-        // Each transaction stays within one partition, so that it takes no locks.
-        let mut partitions = BTreeMap::<_, Vec<_>>::new();
-        for key in names.iter().map(|name| database.key(name)) {
-            partitions.entry(map.group_of(slot_of(&key))).or_default().push(key);
-        }
-        for keys in partitions.values().flat_map(|keys| batches(keys, Bytes::len)) {
+        for keys in self.deletion_batches(names.iter().map(|name| database.key(name)))? {
             self.progress(&[])?;
             let txn: Txn = keys.iter().map(Op::delete).collect();
             self.client.txn(txn).map_err(|error| self.context.client_failure(&error, true))?;
             self.report.deleted += keys.len() as u64;
         }
         Ok(())
+    }
+
+    /// Divides stored keys among transactions. Each stays within one partition, so that it takes no locks.
+    pub(super) fn deletion_batches(
+        &self,
+        keys: impl IntoIterator<Item = Bytes>,
+    ) -> Result<Vec<Vec<Bytes>>, Failure> {
+        let map = self.client.map().map_err(|error| self.context.client_failure(&error, false))?;
+        let mut partitions = BTreeMap::<_, Vec<_>>::new();
+        for key in keys {
+            partitions.entry(map.group_of(slot_of(&key))).or_default().push(key);
+        }
+        Ok(partitions.values().flat_map(|keys| batches(keys, Bytes::len)).map(Vec::from).collect())
     }
 }

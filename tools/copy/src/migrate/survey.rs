@@ -1,0 +1,152 @@
+//! What `INFO` tells about Redis's primaries, including the changes that the [feed](super::feed) does not report.
+
+use std::collections::BTreeMap;
+
+use redis::{InfoDict, cmd};
+
+use super::databases::{self, Size};
+use super::server::Server;
+use crate::failure::Failure;
+
+/// The stream commands that change nothing, or whose changes the feed reports. Any other command that begins with `x`
+/// counts as an unreported change of a stream, so that those of future releases do too.
+const TRACKED_STREAM_COMMANDS: [&str; 9] =
+    ["xadd", "xdel", "xinfo", "xlen", "xpending", "xrange", "xread", "xrevrange", "xtrim"];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Calls {
+    all: u64,
+    failed: u64,
+}
+
+/// One server at one instant.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Sample {
+    pub(super) run_id: Option<String>,
+    pub(super) is_replica: bool,
+    pub(super) sizes: BTreeMap<u32, Size>,
+    expired: u64,
+    evicted: u64,
+    /// By command, or by `command|subcommand` since Redis 7.
+    calls: BTreeMap<String, Calls>,
+}
+
+impl Sample {
+    pub(super) fn ask(server: &mut Server) -> Result<Self, Failure> {
+        Ok(Self::parse(&server.query::<String>(cmd("INFO").arg("all"))?))
+    }
+
+    fn parse(text: &str) -> Self {
+        let info = InfoDict::new(text);
+        let calls = text.lines().filter_map(|line| {
+            let (name, fields) = line.strip_prefix("cmdstat_")?.split_once(':')?;
+            let field = |name| databases::field(fields, name);
+            Some((
+                name.to_owned(),
+                Calls { all: field("calls=")?, failed: field("failed_calls=").unwrap_or(0) },
+            ))
+        });
+        Self {
+            run_id: info.get("run_id"),
+            is_replica: info.get::<String>("role").is_some_and(|role| role != "master"),
+            sizes: databases::sizes(text),
+            expired: info.get("expired_keys").unwrap_or(0),
+            evicted: info.get("evicted_keys").unwrap_or(0),
+            calls: calls.collect(),
+        }
+    }
+
+    /// Whether the server counts its commands. Without that, nothing would reveal a SWAPDB.
+    pub(super) fn has_counters(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
+    pub(super) fn keys(&self) -> u64 {
+        self.sizes.values().map(|size| size.keys).sum()
+    }
+
+    /// Why any key may have changed without a message since the `earlier` sample, if so.
+    pub(super) fn break_since(&self, earlier: &Self) -> Option<&'static str> {
+        let calls = |sample: &Self, name: &str| sample.calls.get(name).map_or(0, |calls| calls.all);
+        if self.run_id != earlier.run_id || self.is_replica {
+            Some("has restarted or failed over")
+        } else if earlier.calls.keys().any(|name| calls(self, name) < calls(earlier, name)) {
+            Some("has reset its statistics")
+        } else {
+            (calls(self, "swapdb") != calls(earlier, "swapdb")).then_some("has swapped two databases")
+        }
+    }
+}
+
+/// All primaries, in the order of [`Remote::endpoints`](super::remote::Remote::endpoints).
+#[derive(Clone, Debug, Default)]
+pub(super) struct Survey(pub(super) Vec<Sample>);
+
+impl Survey {
+    pub(super) fn size(&self, node: usize, database: u32) -> Size {
+        self.0[node].sizes.get(&database).copied().unwrap_or_default()
+    }
+
+    pub(super) fn expired(&self) -> u64 {
+        self.0.iter().map(|sample| sample.expired).sum()
+    }
+
+    pub(super) fn evicted(&self) -> u64 {
+        self.0.iter().map(|sample| sample.evicted).sum()
+    }
+
+    /// The number of commands that may have changed a stream without a message.
+    pub(super) fn stream_changes(&self) -> u64 {
+        let is_untracked = |name: &str| {
+            let command = name.split('|').next().unwrap_or(name);
+            command.starts_with('x') && !TRACKED_STREAM_COMMANDS.contains(&command)
+        };
+        self.calls(is_untracked).map(|calls| calls.all).sum()
+    }
+
+    /// The number of commands that may have created a stream without a message, by `MKSTREAM`. Many workers try to
+    /// create their group at each start, and fail.
+    pub(super) fn stream_creations(&self) -> u64 {
+        let calls = self.calls(|name| ["xgroup", "xgroup|create"].contains(&name));
+        calls.map(|calls| calls.all.saturating_sub(calls.failed)).sum()
+    }
+
+    fn calls(&self, includes: impl Fn(&str) -> bool) -> impl Iterator<Item = Calls> {
+        let all = self.0.iter().flat_map(|sample| &sample.calls);
+        all.filter(move |(name, _)| includes(name)).map(|(_, calls)| *calls)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample(lines: &str) -> Sample {
+        Sample::parse(&lines.replace(' ', "\r\n"))
+    }
+
+    #[test]
+    fn every_change_that_names_no_key_is_a_break() {
+        let earlier = sample("run_id:a role:master cmdstat_subscribe:calls=1,usec=2");
+        for (later, is_break) in [
+            ("run_id:a role:master cmdstat_subscribe:calls=2 cmdstat_set:calls=9", false),
+            ("run_id:b role:master cmdstat_subscribe:calls=1", true),
+            ("run_id:a role:slave cmdstat_subscribe:calls=1", true),
+            ("run_id:a role:master cmdstat_set:calls=9", true),
+            ("run_id:a role:master cmdstat_subscribe:calls=1 cmdstat_swapdb:calls=1", true),
+        ] {
+            assert_eq!(sample(later).break_since(&earlier).is_some(), is_break, "{later}");
+        }
+    }
+
+    #[test]
+    fn unknown_stream_commands_count_as_changes_and_failed_creations_do_not() {
+        let survey = Survey(vec![
+            sample("cmdstat_xadd:calls=100 cmdstat_xinfo|stream:calls=100 cmdstat_xfuture:calls=1"),
+            sample(
+                "cmdstat_xgroup|create:calls=6,usec=9,rejected_calls=7,failed_calls=4 cmdstat_xack:calls=10",
+            ),
+        ]);
+        assert_eq!((survey.stream_changes(), survey.stream_creations()), (17, 2));
+    }
+}

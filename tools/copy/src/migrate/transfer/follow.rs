@@ -1,0 +1,366 @@
+//! `import --follow`: copies while the source's writers run, so that they pause only for the last changes.
+//!
+//! The follower subscribes to the [feed](super::super::feed) of changed names, and then makes a *pass* over all keys.
+//! From then on, each key is equal on both sides, or its name is in the feed, in the backlog or among the problems.
+//! *Rounds* copy the named keys again until the operator's cue, and `finish.rs` proves that nothing remains. One thread
+//! does all the copying, so an older value never overtakes a newer one.
+//!
+//! Whatever could break that invariant is a gap of the feed, and starts a new pass, which writes only the differences.
+//! The exceptions are the consumer groups and IDs of streams (`streams.rs`), and writes to the cluster (`guard.rs`).
+
+mod backlog;
+mod copy;
+mod finish;
+mod guard;
+mod register;
+mod streams;
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::database::Database;
+
+use super::super::remote::{Remote, Shard};
+use super::super::report::{Cause, Problem, Report};
+use super::super::server::{Presence, Server};
+use super::super::source::{Lane, Source};
+use super::{LOOKUP_KEYS, Transfer, name_of};
+use crate::clock::{Limit, now, pause};
+use crate::collections::spool::Spool;
+use crate::cue::Cue;
+use crate::failure::{Exit, Failure};
+use crate::output::count;
+use crate::signals::has_stop_signal;
+use backlog::{Backlog, Rest};
+use guard::Guard;
+use register::Register;
+use streams::Streams;
+
+/// The pause between two rounds, in which the changes of a busy key merge.
+const ROUND_PERIOD: Duration = Duration::from_millis(100);
+/// How often the cue is checked in that pause.
+const CUE_PERIOD: Duration = Duration::from_millis(10);
+/// The most passes that may begin after the cue, since the applications wait for them.
+const LATE_PASSES_MAX: u32 = 2;
+
+pub(in super::super) struct Follower<'t, 'a> {
+    transfer: &'t mut Transfer<'a>,
+    source: Source,
+    /// How long the source may stay away.
+    patience: Duration,
+    guard: Guard,
+    /// The latest audit of the guard.
+    audit: Rest,
+    cue: Cue,
+    backlog: Backlog,
+    streams: Streams,
+    /// The keys whose latest copy has failed. All are tried again when they change, and after the cue.
+    problems: Register<Problem>,
+    /// The latest call of [`Self::copy_unsettled`].
+    retry: Rest,
+    /// The kinds of problem that the operator has been told of.
+    shown: BTreeSet<Cause>,
+    /// The databases that may have a key in the cluster, or a problem.
+    used: BTreeSet<Database>,
+    /// The shorter time of the latest two rounds.
+    round_time: Duration,
+}
+
+impl<'t, 'a> Follower<'t, 'a> {
+    /// Subscribes to the changes of both sides, and writes nothing.
+    pub(in super::super) fn new(
+        transfer: &'t mut Transfer<'a>,
+        remote: Remote,
+        patience: Duration,
+    ) -> Result<Self, Failure> {
+        let cue = Cue::install()?;
+        let source = Source::open(remote.into(), transfer.prefix, transfer.database)?;
+        source.check_primaries()?;
+        let guard = Guard::begin(transfer, source.lanes.iter().map(|lane| lane.database).collect())?;
+        // Following makes both sides equal, so only --mirror permits it where that would replace or delete keys.
+        if !std::mem::replace(&mut transfer.report.is_mirror, true) {
+            for lane in &source.lanes {
+                transfer.list_cluster(
+                    &source.remote.shard(lane.node, lane.number),
+                    lane.database,
+                    |_, entries| {
+                        if entries.is_empty() { Ok(()) } else { Err(needs_mirror(lane.database)) }
+                    },
+                )?;
+            }
+        }
+        Ok(Self {
+            transfer,
+            source,
+            patience,
+            guard,
+            audit: Rest::after(now(), now()),
+            cue,
+            backlog: Backlog::default(),
+            streams: Streams::new(),
+            problems: Register::new("keys that cannot be copied"),
+            retry: Rest::after(now(), now()),
+            shown: BTreeSet::new(),
+            used: BTreeSet::new(),
+            round_time: Duration::ZERO,
+        })
+    }
+
+    /// Follows the source until the cue, and then completes the copy.
+    pub(in super::super) fn run(mut self) -> Result<(), Failure> {
+        let mut late_passes = 0;
+        loop {
+            let Err(failure) = self.pass().and_then(|()| self.follow()).and_then(|()| self.finish()) else {
+                return Ok(());
+            };
+            // A write of unknown outcome could still be applied behind a new pass.
+            let is_final =
+                self.transfer.report.may_be_live || failure.exit == Exit::Unknown || has_stop_signal();
+            let reason = if is_final { None } else { self.source.interruption() };
+            late_passes += u32::from(self.cue.given().is_some());
+            let Some(reason) = reason.filter(|_| late_passes <= LATE_PASSES_MAX) else {
+                self.report_problems();
+                return Err(failure);
+            };
+            self.transfer.status = None;
+            self.transfer.meter.say(&format!("{reason}; comparing all keys again"));
+            self.transfer.writer.discard_drafts(&mut self.transfer.connection);
+            self.source = self.source.reopen(self.transfer.prefix, self.transfer.database, self.patience)?;
+            self.transfer.report.start_over();
+        }
+    }
+
+    /// Makes every key equal that the feed does not name.
+    fn pass(&mut self) -> Result<(), Failure> {
+        let lanes = self.source.lanes.clone();
+        self.transfer.report.total =
+            lanes.iter().map(|it| self.source.survey.size(it.node, it.number).keys).sum();
+        let keys = count(self.transfer.report.total, "key");
+        let name = &self.source.remote.name;
+        self.transfer.meter.say(&format!("importing about {keys} from {name}; its writers can keep running"));
+        self.backlog = Backlog::default();
+        self.problems.clear();
+        self.streams.begin_pass(&self.source.survey);
+        let earlier = self.transfer.cluster_counts()?;
+        let earlier = BTreeSet::from_iter(earlier.into_iter().filter(|it| it.1.keys > 0).map(|it| it.0));
+        self.used.extend(&earlier);
+        for &lane in &lanes {
+            self.with_session(lane, |this, server| {
+                server.scan(|server, mut names| {
+                    names.retain(|name| name.starts_with(this.transfer.prefix));
+                    let outdated = this.outdated(server, lane.database, &names)?;
+                    this.copy(server, lane.database, &outdated)?;
+                    this.keep_up()
+                })
+            })?;
+        }
+        for &lane in lanes.iter().filter(|lane| earlier.contains(&lane.database)) {
+            self.with_session(lane, |this, server| this.delete_extra(server, lane))?;
+        }
+        let remote = Rc::clone(&self.source.remote);
+        for shard in remote.shards(true)?.iter().filter(|shard| !shard.exists) {
+            if let Some(database) = Database::new(shard.number).filter(|it| earlier.contains(it)) {
+                self.transfer.count_foreign(shard, database)?;
+            }
+        }
+        let mut report = self.transfer.report.blank();
+        self.surplus_databases()?
+            .into_iter()
+            .for_each(|it| report.add_database(it.0, it.1, Cause::Database.into()));
+        self.warn(&report);
+        Ok(())
+    }
+
+    /// The selected databases with keys that the cluster has no database for, and their sizes.
+    fn surplus_databases(&self) -> Result<Vec<(u32, u64)>, Failure> {
+        let mut surplus = Vec::new();
+        for (node, sample) in
+            self.source.survey.0.iter().enumerate().filter(|_| self.source.remote.has_all_databases())
+        {
+            for (&number, size) in sample.sizes.range(u32::from(Database::COUNT)..) {
+                let shard = Shard { keys: size.keys, ..self.source.remote.shard(node, number) };
+                surplus.extend(self.transfer.has_keys(&shard)?.then_some((number, size.keys)));
+            }
+        }
+        Ok(surplus)
+    }
+
+    /// Deletes the keys that only the cluster has.
+    fn delete_extra(&mut self, server: &mut Server, lane: Lane) -> Result<(), Failure> {
+        let mut extra = Spool::new();
+        let shard = self.source.remote.shard(lane.node, lane.number);
+        self.transfer.list_cluster(&shard, lane.database, |transfer, entries| {
+            let found = server.look_up(entries.iter().map(|entry| name_of(&entry.key)).collect())?;
+            self.guard.check(transfer)?;
+            transfer
+                .remember(&mut extra, found.into_iter().filter(|it| it.1 != Presence::Present).map(|it| it.0))
+        })?;
+        let context = self.transfer.context;
+        let failed = |error| context.failure(&error, false);
+        for batch in extra.batches().map_err(failed)? {
+            let names = Vec::from_iter(batch.map_err(failed)?.into_iter().map(|record| record.key));
+            self.copy(server, lane.database, &names)?;
+            self.keep_up()?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the changes of both sides from being dropped during a long pass.
+    fn keep_up(&mut self) -> Result<(), Failure> {
+        self.source.feed.check()?;
+        self.cue.given();
+        if self.source.feed.is_filling() { self.round() } else { self.guard_cluster() }
+    }
+
+    /// Copies changed keys until the cue.
+    fn follow(&mut self) -> Result<(), Failure> {
+        let mut is_ready = false;
+        let mut previous = Duration::MAX;
+        while self.cue.given().is_none() {
+            let start = now();
+            self.round()?;
+            let time = now() - start;
+            // One slow round, such as one that copies a rested collection, says little about the next.
+            self.round_time = time.min(previous);
+            self.sweep_if_rested()?;
+            if self.retry.is_over(now()) {
+                let start = now();
+                self.copy_unsettled()?;
+                self.retry = Rest::after(start, now());
+            }
+            self.show_problems();
+            let waiting = count((self.source.feed.len() + self.backlog.len()) as u64, "changed key");
+            let expected = format!("expected pause {:.1} s", self.expected_pause().as_secs_f64());
+            // The first rounds copy what has changed during the pass, and get shorter.
+            if !is_ready && (time <= ROUND_PERIOD || time >= previous) {
+                is_ready = true;
+                self.transfer.meter.say(&format!(
+                    "ready: following the changes; {expected}. To finish, stop the source's writers, and {}",
+                    self.cue.instruction()
+                ));
+            }
+            previous = time;
+            self.transfer.status = Some(format!("following: {waiting} to copy; {expected}"));
+            let next = Limit::of(ROUND_PERIOD);
+            while self.cue.given().is_none() && !next.left().is_zero() {
+                self.transfer.progress(&[])?;
+                pause(CUE_PERIOD);
+            }
+        }
+        Ok(())
+    }
+
+    fn round(&mut self) -> Result<(), Failure> {
+        let names = self.backlog.admit(self.source.feed.take()?, now());
+        self.copy_named(names)?;
+        self.guard_cluster()
+    }
+
+    fn guard_cluster(&mut self) -> Result<(), Failure> {
+        self.guard.check(self.transfer)?;
+        let start = now();
+        if self.guard.is_audit_urgent() || self.guard.needs_audit() && self.audit.is_over(start) {
+            self.guard.audit(self.transfer)?;
+            self.audit = Rest::after(start, now());
+        }
+        Ok(())
+    }
+
+    /// How long [`Self::finish`] would take now.
+    fn expected_pause(&self) -> Duration {
+        let audit = if self.guard.needs_audit() { self.audit.cost } else { Duration::ZERO };
+        let work = self.round_time + self.backlog.cost() + self.streams.cost(&self.source.survey) + audit;
+        work.max(self.source.feed.quiet_period())
+    }
+
+    /// Copies the keys with these names, in every database.
+    fn copy_named(&mut self, names: impl IntoIterator<Item = Bytes>) -> Result<(), Failure> {
+        self.visit_named(names, |this, server, database, names| this.copy(server, database, names))
+    }
+
+    /// Copies the keys again whose copy has met a write, an expiry or an eviction.
+    fn copy_unsettled(&mut self) -> Result<(), Failure> {
+        let unsettled = self.problems.iter().filter(|it| it.2.cause == Cause::Changed);
+        let names = Vec::from_iter(unsettled.map(|(_, name, _)| name.clone()));
+        let names = if self.cue.given().is_some() { names } else { self.backlog.admit(names, now()) };
+        if names.is_empty() { Ok(()) } else { self.copy_named(names) }
+    }
+
+    /// Passes the names to `visit` in batches, for every database that may have such a key on either side.
+    fn visit_named(
+        &mut self,
+        names: impl IntoIterator<Item = Bytes>,
+        mut visit: impl FnMut(&mut Self, &mut Server, Database, &[Bytes]) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut names = Vec::from_iter(names);
+        names.sort_unstable();
+        names.dedup();
+        // The survey is newer than the names, so it shows the database of each key that still exists.
+        self.source.look()?;
+        let remote = Rc::clone(&self.source.remote);
+        for lane in self.source.lanes.clone() {
+            if self.source.survey.size(lane.node, lane.number).keys == 0
+                && !self.used.contains(&lane.database)
+            {
+                continue;
+            }
+            let shard = remote.shard(lane.node, lane.number);
+            let owned = Vec::from_iter(names.iter().filter(|name| shard.owns(name)).cloned());
+            for batch in owned.chunks(LOOKUP_KEYS) {
+                self.with_session(lane, |this, server| visit(this, server, lane.database, batch))?;
+                self.source.feed.check()?;
+                self.cue.given();
+            }
+        }
+        Ok(())
+    }
+
+    fn with_session<T>(
+        &mut self,
+        lane: Lane,
+        work: impl FnOnce(&mut Self, &mut Server) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mut server = self.source.session(lane.node, lane.number)?;
+        let result = work(self, &mut server)?;
+        self.source.release(lane.node, lane.number, server);
+        Ok(result)
+    }
+
+    /// Tells of each new kind of lasting problem, so that it can be fixed before any application stops.
+    fn show_problems(&mut self) {
+        let is_new =
+            |problem: &Problem| problem.cause != Cause::Changed && !self.shown.contains(&problem.cause);
+        let mut report = self.transfer.report.blank();
+        for (database, name, problem) in self.problems.iter().filter(|it| is_new(it.2)) {
+            report.add(database, &database.key(name), problem.clone());
+        }
+        self.warn(&report);
+    }
+
+    fn warn(&mut self, report: &Report) {
+        if report.has_problems() {
+            self.shown.extend(report.causes());
+            let text = report.problems_text();
+            self.transfer
+                .meter
+                .say(&format!("warning: unless this is fixed, the import will end with status 1:{text}"));
+        }
+    }
+
+    /// Moves the problems to the final report.
+    fn report_problems(&mut self) {
+        for (database, name, problem) in self.problems.iter() {
+            self.transfer.report.add(database, &database.key(name), problem.clone());
+        }
+    }
+}
+
+fn needs_mirror(database: Database) -> Failure {
+    Failure::usage(format!(
+        "database {} of the cluster already has keys. Add --mirror to replace them, and to DELETE those that the source \
+         lacks",
+        database.number()
+    ))
+}

@@ -1,0 +1,224 @@
+//! Makes some keys of one database equal to the source's, while the source may change them.
+//!
+//! A read that meets a write can mix old and new elements. That is harmless, because the write also names the key in the
+//! feed, and no application uses the cluster yet.
+
+use std::collections::{HashMap, HashSet};
+
+use bytes::Bytes;
+use haystack_client::{Condition, Op, Txn, Version};
+use haystack_wire::database::Database;
+use haystack_wire::message::data::Test;
+
+use super::super::super::digest::{Digest, difference, is_current};
+use super::super::super::keys::{Batch, Reader};
+use super::super::super::report::{Cause, Problem};
+use super::super::super::server::{Presence, Server};
+use super::super::import::Stored;
+use super::super::{EXPIRY_TOLERANCE_MS, name_of, read_timed};
+use super::Follower;
+use crate::clock::now;
+use crate::collections::reader::{self, batches};
+use crate::failure::Failure;
+use crate::lines::Record;
+
+/// Digests by stored key.
+type Digests = HashMap<Bytes, Digest>;
+
+/// An element, or a key, costs about as much time as this many bytes.
+const ELEMENT_WEIGHT: u64 = 200;
+
+impl Follower<'_, '_> {
+    /// Those of `names` that are not known to be equal on both sides.
+    pub(super) fn outdated(
+        &mut self,
+        server: &mut Server,
+        database: Database,
+        names: &[Bytes],
+    ) -> Result<Vec<Bytes>, Failure> {
+        let reader = self.transfer.reader(database);
+        let valid = names.iter().filter(|name| reader.check_name(name).is_ok());
+        let copies =
+            self.read_copies(&reader, &Vec::from_iter(valid.map(|name| database.key(name))), false)?;
+        let mut originals = Digests::new();
+        let mut failed = HashSet::new();
+        reader.read(server, &Vec::from_iter(copies.keys().map(name_of)), |Batch { records, problems }| {
+            failed.extend(problems.into_iter().map(|(key, _)| key));
+            records.iter().for_each(|record| originals.entry(record.key.clone()).or_default().add(record));
+            self.transfer.progress(&records)
+        })?;
+        let mut outdated = Vec::new();
+        for name in names {
+            let key = database.key(name);
+            match originals.get(&key).zip(copies.get(&key)) {
+                Some((original, copy))
+                    if !failed.contains(&key) && is_current(original, copy, server.features()) =>
+                {
+                    self.transfer.report.verified += 1;
+                    self.streams.note(database, name, original, server.features())?;
+                }
+                _ => outdated.push(name.clone()),
+            }
+        }
+        Ok(outdated)
+    }
+
+    /// Copies or deletes the keys with these distinct names, verifies the copies, and notes the problems.
+    pub(super) fn copy(
+        &mut self,
+        server: &mut Server,
+        database: Database,
+        names: &[Bytes],
+    ) -> Result<(), Failure> {
+        let reader = self.transfer.reader(database);
+        let start = now();
+        let begun_ms = reader.elapsed_ms();
+        for name in names {
+            self.problems.remove(database, name);
+            self.streams.forget(database, name);
+        }
+        let mut originals = Digests::new();
+        let mut weights = HashMap::<Bytes, u64>::new();
+        let mut stored = Stored::default();
+        reader.read(server, names, |Batch { records, problems }| {
+            stored.problems.extend(problems);
+            for record in &records {
+                originals.entry(record.key.clone()).or_default().add(record);
+                let rows = record.part.as_ref().map_or(1, |part| part.rows.len());
+                *weights.entry(record.key.clone()).or_default() +=
+                    record.bytes() as u64 + rows as u64 * ELEMENT_WEIGHT;
+            }
+            // The cluster keeps only a few megabytes of changes, so the guard reads them after each small batch.
+            batches(&records, Record::bytes)
+                .try_for_each(|records| self.replace(&reader, records, &mut stored))
+        })?;
+        // A draft remains if its key vanished, or has an element that is too large.
+        self.transfer.writer.discard_drafts(&mut self.transfer.connection);
+
+        let copies = self.read_copies(&reader, &stored.written, true)?;
+        let now_ms = reader.elapsed_ms();
+        let tolerance_ms = EXPIRY_TOLERANCE_MS + now_ms - begun_ms;
+        for key in &stored.written {
+            let original = &originals[key];
+            self.streams.note(database, &name_of(key), original, server.features())?;
+            match difference(Some(original), copies.get(key), now_ms, tolerance_ms, server.features()) {
+                None => self.transfer.report.verified += 1,
+                Some(_) if !copies.contains_key(key) && self.was_evicted(key, original)? => {
+                    self.transfer.report.add_evicted(key);
+                }
+                Some(detail) => stored.problems.push((key.clone(), Cause::Changed.with(detail))),
+            }
+        }
+
+        let mut problems = HashMap::new();
+        // The first problem of a key is the cause of any others.
+        problems.extend(stored.problems.into_iter().rev());
+        let written = HashSet::<&Bytes>::from_iter(&stored.written);
+        let unwritten =
+            Vec::from_iter(names.iter().filter(|name| !written.contains(&database.key(name))).cloned());
+        self.delete_absent(server, &reader, unwritten, &mut problems)?;
+        for (key, problem) in problems {
+            self.used.insert(database);
+            self.problems.insert(database, &key[database.prefix().len()..], problem)?;
+        }
+
+        let total: u64 = weights.values().sum::<u64>() + names.len() as u64 * ELEMENT_WEIGHT;
+        let end = now();
+        for (key, weight) in &weights {
+            self.backlog.note_copy(&name_of(key), (end - start).mul_f64(*weight as f64 / total as f64), end);
+        }
+        Ok(())
+    }
+
+    /// Writes records, unless their keys have changed since the guard's check.
+    fn replace(&mut self, reader: &Reader, records: &[Record], stored: &mut Stored) -> Result<(), Failure> {
+        let keys = Vec::from_iter(records.iter().map(|record| record.key.clone()));
+        let tests =
+            self.versions(&keys)?.into_iter().map(|version| version.map_or(Test::Absent, Test::Version));
+        self.transfer.writer.conditions = keys.into_iter().zip(tests).collect();
+        self.guard.check(self.transfer)?;
+        self.used.insert(reader.database);
+        let earlier = stored.written.len();
+        let result = self.transfer.store(reader, records, stored);
+        self.guard.expect(stored.written[earlier..].iter().cloned());
+        // An expiry or an eviction has come between. If it was another client, the next check tells.
+        stored.problems.extend(stored.kept.drain(..).map(|key| (key, raced())));
+        result
+    }
+
+    /// Of the `names` that were not written, deletes those that the source lacks. An absent key has no problem.
+    fn delete_absent(
+        &mut self,
+        server: &mut Server,
+        reader: &Reader,
+        names: Vec<Bytes>,
+        problems: &mut HashMap<Bytes, Problem>,
+    ) -> Result<(), Failure> {
+        let database = reader.database;
+        let valid = names.iter().filter(|name| reader.check_name(name).is_ok());
+        let keys = Vec::from_iter(valid.map(|name| database.key(name)));
+        let found = keys.iter().zip(self.versions(&keys)?);
+        let versions = HashMap::<_, _>::from_iter(found.filter_map(|(key, version)| Some((key, version?))));
+        let mut obsolete = Vec::new();
+        for (name, presence) in server.look_up(names)? {
+            let key = database.key(&name);
+            match presence {
+                Presence::Absent => {
+                    problems.remove(&key);
+                    obsolete.extend(versions.contains_key(&key).then_some(key));
+                }
+                Presence::Present => drop(problems.entry(key).or_insert(Cause::Changed.into())),
+                Presence::Unknown => drop(problems.entry(key).or_insert(Cause::Unreadable.into())),
+            }
+        }
+        for keys in self.transfer.deletion_batches(obsolete)? {
+            self.guard.check(self.transfer)?;
+            let txn: Txn = keys.iter().map(Op::delete).collect();
+            let txn = keys.iter().fold(txn, |txn, key| txn.when(Condition::version(key, versions[key])));
+            let outcome = self.transfer.client.txn(txn);
+            if outcome.map_err(|error| self.transfer.context.client_failure(&error, true))?.succeeded {
+                self.transfer.report.deleted += keys.len() as u64;
+                self.guard.expect(keys);
+            } else {
+                problems.extend(keys.into_iter().map(|key| (key, raced())));
+            }
+        }
+        Ok(())
+    }
+
+    fn versions(&mut self, keys: &[Bytes]) -> Result<Vec<Option<Version>>, Failure> {
+        let versions = reader::versions(&mut self.transfer.connection, keys);
+        versions.map_err(|error| self.transfer.context.failure(&error, false))
+    }
+
+    /// Reads keys of the cluster. `is_read_back` if the follower has just written them.
+    fn read_copies(
+        &mut self,
+        reader: &Reader,
+        keys: &[Bytes],
+        is_read_back: bool,
+    ) -> Result<Digests, Failure> {
+        if is_read_back && !keys.is_empty() {
+            // If the guard has missed these writes, it must learn so before it is told their versions.
+            self.guard.check(self.transfer)?;
+        }
+        let mut copies = Digests::new();
+        let read = read_timed(reader, &mut self.transfer.connection, keys, &mut |record, version| {
+            if is_read_back {
+                self.guard.confirm(&record.key, version);
+            }
+            copies.entry(Bytes::copy_from_slice(&record.key)).or_default().add(&record);
+            Ok(())
+        });
+        read.map(|()| copies).map_err(|error| error.failure(self.transfer.context))
+    }
+
+    fn was_evicted(&mut self, key: &[u8], original: &Digest) -> Result<bool, Failure> {
+        self.transfer.evictions.update(self.transfer.context)?;
+        Ok(self.transfer.evictions.covers(key, original.has_ttl()))
+    }
+}
+
+fn raced() -> Problem {
+    Cause::Changed.with("in the cluster")
+}
