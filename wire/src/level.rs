@@ -1,6 +1,31 @@
 //! The table of feature levels (docs/reference/protocol.md#feature-levels).
 //!
 //! A [`Level`] has no order, so that other modules can only ask whether it [has](Level::has) a [`Feature`].
+//!
+//! # Limits below level 5
+//!
+//! Below level 5, each command, MULTI or script must finish within `resp_timeout`, and has the following limits. Below
+//! level 4, a native transaction has at most 10,000 conditions and operations, and a time to live is at most 10 years.
+//!
+//! | Item | Limit |
+//! |---|---|
+//! | Value | 1 MiB by default; `value_limit` can raise that to 1.5 MiB |
+//! | Stream entry | 3 MiB |
+//! | Request | 8 MiB and 65,536 arguments |
+//! | Commands queued in MULTI | 64,000 commands and 8 MiB. Each argument counts as its size plus 32 bytes |
+//! | Keys accessed | 32,000. Below level 4, the limit can be as low as 3,333 |
+//! | Data written | 3.5 MiB. Each key's name counts up to three times |
+//! | Messages published | 1.5 MiB |
+//! | Data read | 3.5 MiB of strings per partition, and 16 MiB in all |
+//! | Elements changed | 65,536. A sorted set's member counts as two or three elements |
+//! | Elements read | 200,000 |
+//! | Elements searched by LINSERT, LPOS or LREM | 2,000,000 |
+//! | Total elements read or written | 1,000,000 |
+//! | Script | 100 ms and 32 MiB of memory. A script with a large input gets up to 1,124 ms and 96 MiB |
+//! | LTRIM, ZREMRANGE commands | They fail only if both the removed part and the remaining part exceed the limits above |
+//! | Stream trim with `~` | Stops after removing 32,768 entries or 2 MiB |
+//! | Exact stream trim | Fails if it would remove over 65,536 entries or 16 MiB |
+//! | Stream trim that keeps at most a third of the entries | May remove any amount, if it keeps at most 32,768 entries and 2 MiB |
 
 use core::fmt;
 

@@ -1,4 +1,33 @@
 //! The encodings inside a durable node's files (docs/reference/files.md). `haystack_core::storage` frames and checksums them.
+//!
+//! # Manifest
+//!
+//! The tables use the notation of docs/reference/files.md.
+//!
+//! | Field | Bytes |
+//! |---|---|
+//! | Node | id; must match the identity file's current node id |
+//! | Inode | u64: the inode number of `data`. Two special values mark `data` as a copy: 0 if the original node was found running, and 2^64 - 1 if the copy is outdated |
+//! | Lineage | u64: XXH3-64 of the cluster id followed by the distinct nonzero history numbers, each a u64, in ascending order |
+//! | Revoked | u8?: why the node gave up its id: 1 removed, 2 rolled back, 3 copied |
+//! | Boots | `[boot c, batches c]` (64), oldest first: for each start of the daemon, its boot number and how many log batches existed then |
+//! | Segment size | c: a multiple of 4 KiB up to 256 MiB; new directories use 16 MiB |
+//! | Extents | `[segment c, offset c, salt u64, first batch c]`, in log order; at least one |
+//!
+//! # Stamp
+//!
+//! The daemon writes a new stamp at each start. A missing or unreadable stamp does not prevent a start.
+//!
+//! | Field | Bytes |
+//! |---|---|
+//! | Inode | u64: the inode number of the stamp file |
+//! | Birth times | u64? of the stamp and u64? of `data`, in nanoseconds since the Unix epoch |
+//! | Restored | flag: the files were restored from a copy, and peers have not yet confirmed that they are current |
+//!
+//! # Records
+//!
+//! `Record` has the fields of each record, and the `tagged!` tables at the end of this file have their tags and encodings.
+//! A Peers record lists at most 1,024 peers.
 
 use bytes::Bytes;
 

@@ -27,6 +27,8 @@
 //! timeout can still cause an election.
 //!
 //! `health/verdict.rs` turns the symptoms into a verdict.
+//!
+//! If an impaired node is the Sentinel primary, it resigns one second after becoming impaired.
 
 mod host;
 mod path;

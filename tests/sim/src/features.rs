@@ -3,6 +3,16 @@
 //! A row gives the share of seeds that draw the feature, the features that it needs, the product's settings that it
 //! varies, and the *evidence*: the counters that show that a run really exercised it. `scenario/combined.rs` turns a
 //! combination into a scenario.
+//!
+//! A pair of features counts as exercised if one run shows both, though not necessarily at the same moment. The table gives
+//! the reason for each impossible pair. Some features have their own checks:
+//!
+//! | Feature | How it is checked |
+//! |---|---|
+//! | `eviction` | A rule must cover each evicted key, and no named lock may be evicted. Evictions must not take all of a partition's nodes below half their limits. Other checkers accept a missing key only if the log has its eviction |
+//! | `full` | Refused writes must have no effect. If the run has `operations` or `redis`, the limit is raised when the faults end, and all checks of progress apply |
+//! | `backups` | One backup is restored into a new cluster without faults, and compared with a backup of that cluster. The simulator sends the requests of `haystackctl restore`, but does not run its code |
+//! | `redis` | The logs must show no uncertain write after a later write of its connection, or after that connection has read its key |
 
 #[cfg(test)]
 mod tests;

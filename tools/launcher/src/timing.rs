@@ -1,4 +1,12 @@
 //! Which deadlines the daemons of a test have (docs/internals/testing.md#real-processes).
+//!
+//! The launcher makes these adjustments through `HAYSTACK_TEST_TIMING`:
+//!
+//! | Adjustment | Effect |
+//! |---|---|
+//! | `short-bootstrap` | A new cluster shortens its search for an existing one |
+//! | `long-commands` | Redis commands have 30 s, and a silent partition counts as lost after 12 s, unless the test passes `--resp-timeout` |
+//! | `never-impaired` | A node on a busy host does not count as impaired |
 
 use std::process::Command;
 

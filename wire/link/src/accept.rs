@@ -1,4 +1,7 @@
 //! Queues outgoing messages, subject to flow control.
+//!
+//! A client link queues up to 64 fair-loss messages, and a link between daemons up to 320. A full queue drops its oldest
+//! message.
 
 use bytes::Bytes;
 use haystack_base::codec::Encode;

@@ -1,4 +1,8 @@
 //! Authenticates and dispatches long-header datagrams, and admits new sessions for both sides of the handshake.
+//!
+//! A daemon identifies each link by the remote link end and role, so a client cannot displace a daemon by claiming that
+//! daemon's id. A daemon refuses links with a node that has been removed from the cluster. It still answers that node's
+//! GOSSIP, so that the node learns of its removal.
 
 use std::net::SocketAddr;
 

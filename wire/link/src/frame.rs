@@ -20,6 +20,19 @@
 //! (offset v, CRC-32 of the whole message u32). ACK ranges are coded as in RFC 9000, section 19.3.1.
 //!
 //! Datagrams are authenticated first, so a malformed frame or an unlisted kind below `40` is a bug in the sender.
+//!
+//! Messages are numbered within each class and session, and the sequence field holds the low 32 bits of that number. The
+//! receiver chooses the high bits that put the number closest to the one it expects next.
+//!
+//! On an encrypted link with feature `40`, the message's CRC is sent as 0. The receiver therefore ignores the CRC if this
+//! feature was active when any of the message's fragments arrived. The code of CLOSE is 0 for a normal end, and 1 for a
+//! protocol violation.
+//!
+//! ```text
+//! 29 01020304 03 686179                    class 1, message ..01020304, whole, 3 bytes "hay"
+//! 3d 01020304 80004000 ecbad0f4 03 686179  class 3, last fragment at offset 16384, CRC-32 of the whole
+//! 02 4064 80004000 03 0a 08 0a 4044 00     ACK 90-100, 70-80 and 0, delayed by 16384 us
+//! ```
 
 mod ack;
 

@@ -1,4 +1,12 @@
 //! Half-open handshakes: the responder has sent WELCOME and awaits the initiator's first short datagram.
+//!
+//! The responder keeps one handshake per initiator. Only a HELLO with a higher counter replaces it, so replays cannot
+//! disturb it. A responder holds up to 4,096 half-open handshakes and 16,384 links, and ignores further initiators. It
+//! reserves another 256 handshakes and 2,048 links for daemons.
+//!
+//! To avoid mixing two sessions, the responder drops a confirmation if its session with the initiator has changed since the
+//! WELCOME. The exception is a simultaneous open: if the loser has already opened a session that is still unconfirmed, it
+//! replaces that with the winner's new session.
 
 use std::collections::BTreeMap;
 

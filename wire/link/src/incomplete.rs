@@ -1,4 +1,11 @@
 //! Limits reassembly memory. Peers and clients have separate budgets, so clients cannot block peer messages.
+//!
+//! Incomplete and out-of-order messages from other daemons share 512 MiB, and those from clients another 512 MiB. Under a
+//! low memory ceiling, each of the two budgets gets 1/32 of the ceiling, but at least 8 MiB.
+//!
+//! In the other direction, unacknowledged replies share a budget of 512 MiB, and one client may use half of what remains
+//! free. The daemon drops a reply that does not fit, and the client retries. Under a low ceiling, replies get 1/16 of it,
+//! but at least 16 MiB.
 
 use haystack_base::time::{Duration, Instant};
 

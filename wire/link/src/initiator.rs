@@ -1,4 +1,7 @@
 //! The initiator's side of the handshake.
+//!
+//! The initiator repeats HELLO indefinitely, with jitter. However, a handshake that only a RESET has triggered is abandoned
+//! after 6 HELLOs.
 
 use std::net::SocketAddr;
 

@@ -2,6 +2,16 @@
 //!
 //! New keys come from an ordinary handshake that resumes the session. Each end counts packets in both directions and
 //! can trigger that handshake, so the limits hold even if the other end runs a release that does not track key usage.
+//!
+//! The *usage* of the current keys is the number of packets sent in the busier direction:
+//!
+//! | Usage | Action |
+//! |---|---|
+//! | 2^22 | The client, or the daemon with the lower node id, starts a handshake. |
+//! | 5 x 2^20 | The daemon with the higher node id starts a handshake. On a client's link, the daemon requests one by sending RESET. |
+//! | 2^23 | The keys are discarded. Messages wait for the next handshake. |
+//!
+//! Long datagrams that fail authentication do not count toward the limit of their key.
 
 use haystack_base::time::Instant;
 

@@ -1,6 +1,17 @@
 //! Mutations: switches that each break one rule, to prove that the tests detect it.
 //!
 //! Without the feature `mutations` no switch can be set and `mutated!` is the constant `false`.
+//!
+//! Each mutation has a *hook* of one line in the algorithm:
+//!
+//! | Hook | Purpose |
+//! |---|---|
+//! | `is_used && !mutated!(self, BallotReused)` | Switches off a check |
+//! | `mutate!(self, NoDirectorySync => return Ok(()));` | Takes a wrong step |
+//! | `mutate!(self, OwnVoteUnsynced => let own = self.len());` | Replaces a value |
+//!
+//! Deleting the hook must leave the correct algorithm. Longer wrong code goes in a `mutations.rs` beside it. An
+//! optimization gets no mutation: a schedule asserts its effect, such as the number of log entries or round trips.
 
 /// Declares each mutation once, so that none can be missing from [`Mutation::all`].
 macro_rules! mutations {

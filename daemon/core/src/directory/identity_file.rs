@@ -3,6 +3,22 @@
 //! It holds no consensus state. It keeps restarted daemons from silently bootstrapping an empty cluster, in which
 //! written keys would read as absent. It also lists member addresses, since all configured seeds may be gone by the
 //! next start.
+//!
+//! # Format
+//!
+//! The table uses the notation of docs/reference/files.md.
+//!
+//! | Field | Bytes |
+//! |---|---|
+//! | Magic | `haystack-life-1\n`, or `haystack-life-2\n` if the current node id is durable |
+//! | Name | text (64): the node's name |
+//! | Node ids | `[id]` (65), oldest first; the last is the current one |
+//! | Bootstrap | u8, then its fields: 0 none; 1 granted (`BootstrapProposal`, id of the granting node); 2 founded (`BootstrapProposal`); 3 joined (cluster id) |
+//! | Refused proposals | `[u64]` (64). A fenced node adds the XXH3-64 of its cluster id to this list. Without a cluster, it hashes 16 zero bytes instead |
+//! | Members | `[text]` (16): addresses as `IP:PORT` |
+//! | Checksum | u64: XXH3-64 of everything before |
+//!
+//! A node id is durable if it ends with the four bytes `disk`.
 
 use core::net::SocketAddr;
 

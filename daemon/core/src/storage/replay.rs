@@ -5,6 +5,8 @@
 //!
 //! Checkpoints are of different times, so together they can be larger than the node's state ever was. If they might not fit in
 //! memory, each is loaded only when the second pass reaches its base.
+//!
+//! A replay uses up to eight threads, and at most two per partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,6 +4,8 @@
 //!
 //! A reused segment keeps its old sectors until they are overwritten, which on a quiet node is never. Segments are therefore
 //! declared *aged* from time to time, and then replaced by new files instead of being reused.
+//!
+//! A starting node infers the age of its files from its boot numbers.
 
 use std::collections::VecDeque;
 

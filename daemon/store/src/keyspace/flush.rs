@@ -5,6 +5,13 @@
 //! states and the sizes of caches need no special case.
 //!
 //! Except for [`BACKUP_BYTES_MAX`], the constants affect the replicated state, so changing one needs a new feature level.
+//!
+//! | A flush meets | What happens |
+//! |---|---|
+//! | A locked key | The flush waits, since the transaction may have committed. Meanwhile the leader refuses new `Prepare` calls for the flush's keys |
+//! | An optimistic commit | Its test of a flushed key's version fails, so it runs again |
+//! | A split | Both halves keep the tombstone. A large partition splits only once the keys are freed |
+//! | A snapshot or backup | It keeps the tombstones that existed when it began. Freeing pauses while it would only move records to the frozen state |
 
 use bytes::Bytes;
 use haystack_instrument::mutation::mutate;

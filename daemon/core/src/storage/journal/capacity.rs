@@ -5,6 +5,8 @@
 //!
 //! The limit follows from the sum of the free space and the node's own files, which stays the same while the log and the
 //! checkpoints come and go. The free space alone matters only if another program has left too little for a checkpoint.
+//!
+//! The node then lowers the limit until a checkpoint fits. If no eviction would achieve that, it asks for none.
 
 use haystack_wire::message::caches::DiskReport;
 use haystack_wire::message::memory::DISK_FACTOR;

@@ -11,6 +11,11 @@
 //! | Its size reaches twice the budget | Appends stop |
 //!
 //! On a disk without room for such a log, checkpoints start earlier, and the log pauses before it runs out of room.
+//!
+//! The cost is the larger of two estimates. The first is the size of the log, plus the bytes by which replicas have shrunk
+//! since their checkpoints. The second, the *work*, is 240 bytes for each entry and each changed row, or 80 for a row next
+//! to the previous one. A replay counts this work again, so a restart does not reset it. While the log pauses for
+//! checkpoints, writes add at most a third of a budget per round of them.
 
 use haystack_wire::message::maintenance::DiskState;
 

@@ -1,5 +1,33 @@
 //! Golden bytes, computed from the documentation with Python's `cryptography`, `hmac` and `zlib`. They pin key
 //! derivation, nonces, associated data and pseudo-headers.
+//!
+//! # Examples
+//!
+//! Here, `aa` x 16 means sixteen bytes of `aa`. The initiator has node id `aa` x 16 and boot 3, and the responder has `bb`
+//! x 16 and boot 0. The network id is `11` x 16, and the cluster key is `00 01 .. 1f`. The handshake's random values a and
+//! b are `0a` x 16 and `0b` x 16. The initiator sends packet 42 with a PING to connection id `0102030405060708` and
+//! requests an immediate acknowledgement:
+//!
+//! ```text
+//! 48 01 0102030405060708 000000000000002a 01                                   260dd9f9   CRC-32
+//! 68 01 0102030405060708 000000000000002a be 9ef84dfa1972291a2bdee738b1716b9d              sealed
+//! ^  ^  connection id    packet number    ^ PING, in the second line encrypted
+//! |  version
+//! flags: 40 fixed, 08 immediate-ack, 20 sealed
+//! ```
+//!
+//! Next is an unsealed RETRY with the cookie "cookie". Node `aa` sends it to `bb`. The sender's counter is 1, and its
+//! process random is `77` x 16:
+//!
+//! ```text
+//! c0 01 68617973 02 00000000000000d0 00000000000000c5          long, version, "hays", RETRY, destination, source
+//! 11111111111111111111111111111111                             network id
+//! aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa 0000000000000003            node id, boot
+//! 00 77777777777777777777777777777777 0000000000000001         peer, process random, counter
+//! 00000000                                                     key id: not sealed
+//! 0004 0006 636f6f6b6965                                       cookie, 6 bytes
+//! 208895be                                                     CRC-32, also over bb x 16, 0 u64
+//! ```
 
 use ring::digest::{SHA256, digest};
 

@@ -10,6 +10,8 @@
 //!
 //! The coldest partition may be unable to evict, for example without a majority. A partition that evicts nothing while
 //! writes wait is therefore *stalled*, and the cold sixteenth is found among the others.
+//!
+//! A partition counts as stalled after 1.5 s.
 
 use std::cmp::Reverse;
 use std::time::Duration;
