@@ -1,6 +1,6 @@
 //! Messages between daemons and clients. Links carry one message per MSG frame, or a [batch](crate::batch).
 //!
-//! Together with docs/reference/protocol.md, which specifies datagrams and frames, this module and its submodules specify
+//! Together with docs/reference/protocol.md, which describes datagrams and frames, this module and its submodules specify
 //! the protocol. The roles of a link's two ends determine the type of a message: `PeerMessage`, `ClientMessage` or
 //! `ServerMessage`. A receiver drops and counts a malformed message. It refuses a request above the cluster's feature level
 //! as `Malformed`. A message's *class* is the flow-control class of its MSG frames, and a *fair-loss* message travels in one

@@ -1,8 +1,12 @@
 //! The encodings inside a durable node's files (docs/reference/files.md). `haystack_core::storage` frames and checksums them.
 //!
-//! # Manifest
+//! # Notation
 //!
-//! The tables use the notation of docs/reference/files.md.
+//! The types `c` and `n` are QUIC varints: a `c` is at most 2^60, and an `n` is below 2^32. An `id` has 16 bytes, and a
+//! `flag` is one byte. `T?` is a flag, followed by a T if the flag is set. Lists `[T]`, `text` and `bytes` begin with their
+//! length as a varint. A number after a type, as in `text (64)`, is its maximum length.
+//!
+//! # Manifest
 //!
 //! | Field | Bytes |
 //! |---|---|

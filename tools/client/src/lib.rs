@@ -86,6 +86,13 @@
 //! Outside Linux, the library uses a portable socket and clock, which the feature `portable` also selects on Linux. They are
 //! tested only on Linux. The system may then fragment datagrams. The clock may also stop during suspend, so that
 //! `LockGuard::is_held` stays true until the next renewal after waking. `LockGuard::fence` is not affected.
+//!
+//! # Programs from before 0.3.0
+//!
+//! In a program for 0.2.0 that uses `haystack_wire::message`, handle the new variants `Expiry::At` and `Select::Dates`. Add
+//! the new fields `Item::date` and `CommitOptions::unclaimed` to your struct literals. If you encode or decode
+//! `CommitOptions` yourself, use `Envelope::wrap` and `Envelope::open`. In a program for 0.1.0, exhaustive matches on the
+//! enums of `haystack_wire::message::data` also need new arms.
 
 mod blocking;
 pub mod core;

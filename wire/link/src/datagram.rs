@@ -45,6 +45,9 @@
 //! The CRC and tag also cover data that is not transmitted: see [`crate::seal`]. A parameter is a u16 type, a u16
 //! length and a value. Types with bit `8000` are critical: a receiver that does not know one drops the datagram. Types
 //! `2a00`-`2aff` are reserved as GREASE. HELLO is padded with one, so every handshake exercises skipping unknown types.
+//!
+//! Packet numbers stay below 2^62. The flag for the key phase is reserved, and a datagram that sets it is dropped. The
+//! rights bits of a role are 1 for read, 2 for write and 4 for administer.
 
 mod hint;
 mod parameters;

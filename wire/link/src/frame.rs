@@ -33,6 +33,15 @@
 //! 3d 01020304 80004000 ecbad0f4 03 686179  class 3, last fragment at offset 16384, CRC-32 of the whole
 //! 02 4064 80004000 03 0a 08 0a 4044 00     ACK 90-100, 70-80 and 0, delayed by 16384 us
 //! ```
+//!
+//! On any of these violations, the receiver sends CLOSE 1 once and ends the session:
+//!
+//! - a malformed frame, or an unknown kind below `40`;
+//! - an ACK of an unsent packet;
+//! - a message that exceeds its credit or its class's size limit;
+//! - a client message outside class 2;
+//! - fragments that contradict each other or their CRC;
+//! - too many out-of-order fragments: the limit is the receive window's size in bytes, divided by 128.
 
 mod ack;
 

@@ -27,7 +27,7 @@
 //! # Where to start
 //!
 //! `endpoint.rs` has the driver's loop. Then follow a message through `send.rs`, `transmit.rs`, `session.rs` and
-//! `inbox.rs`. docs/internals/links.md explains the design, and docs/reference/protocol.md defines the bytes.
+//! `inbox.rs`. docs/internals/links.md explains the design, and docs/reference/protocol.md outlines the formats.
 //!
 //! # Handshake
 //!
@@ -50,10 +50,11 @@
 //! - Otherwise one end has closed the session. Both start a new one, and report [`LinkEvent::Down`] and
 //!   [`LinkEvent::Up`].
 //!
-//! The initiator signals a new session in the lowest bit of the responder's connection ID. Any short datagram can
-//! therefore serve as the third leg, and CONFIRM is never sent.
+//! The initiator signals a new session by setting the lowest bit of the responder's connection ID. Any short datagram
+//! can therefore serve as the third leg, and CONFIRM is never sent.
 //!
-//! The session's number is part of the responder's random, so both ends know it without another message.
+//! The session's number is part of the responder's random, so both ends know it without another message. It is the first
+//! 8 bytes of random b, or 1 if they are all zero.
 //!
 //! In a simultaneous open, the HELLO from the lower node ID wins. The responder drops a third leg if its session has
 //! changed since it sent the WELCOME, so concurrent handshakes in opposite directions never mix two sessions.

@@ -3,6 +3,8 @@
 //! All frames except PAD, ACK, CLOSE and DGRAM elicit an ACK. The receiver normally delays the ACK by 5 ms (25 ms in
 //! clients). It sends the ACK at once after a gap in the packet numbers, on the sender's request, or when two full or ten
 //! small packets are unacknowledged.
+//!
+//! The receiver drops duplicates, and packets that are older than its window of packet numbers.
 
 use core::ops::RangeInclusive;
 

@@ -11,6 +11,10 @@
 //! No nonce is reused: each [`Sealer`] has its own key and ascending packet numbers, and each [`LongSealer`] has a
 //! per-process key and a counter. A datagram opens only for the key, direction, association and two processes that it
 //! was sealed for. The CRC separates unsealed traffic in the same way, but does not protect against attackers.
+//!
+//! A nonce is a zero u32, followed by the packet number or counter as a u64. The associated data of a long datagram always
+//! ends with 24 bytes for the receiver's link end, which are zeros unless the kind binds it. The frames or parameters are
+//! encrypted, and the header is not.
 
 mod cookie;
 mod long;

@@ -11,6 +11,16 @@
 //!
 //! All N listed members are required: if any N hosts sufficed, six daemons that the network splits into two sets of
 //! three could form two clusters (docs/internals/membership.md#bootstrap).
+//!
+//! # Steps
+//!
+//! 1. The initial members search for an existing cluster, by contacting each other and their seeds.
+//! 2. The members must have distinct names, and agree on `founders`, `partitions` and `replicas`. Once all have responded,
+//!    the member with the lowest ID sends the member list in a Propose message, which counts as its own grant.
+//! 3. A node replies Grant if the list matches the members that it has found, and it has granted no other proposal. It
+//!    replies Refuse if the proposal is invalid, or if the node already belongs to a cluster.
+//! 4. Once it has every grant, the proposer sends Founded. It abandons the proposal if a member refuses, or restarts before
+//!    granting.
 
 mod changes;
 mod discovery;

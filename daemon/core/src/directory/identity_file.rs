@@ -6,7 +6,7 @@
 //!
 //! # Format
 //!
-//! The table uses the notation of docs/reference/files.md.
+//! The table uses the notation of `wire/src/storage.rs`.
 //!
 //! | Field | Bytes |
 //! |---|---|

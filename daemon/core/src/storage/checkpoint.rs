@@ -1,4 +1,14 @@
 //! Checkpoint files: a header with the state's position and digest, then the state in pieces.
+//!
+//! | Tag | Frame | Fields |
+//! |---|---|---|
+//! | 1 | Header, the first frame | `ViewStart`, `SnapshotId`: the position and digest of the state |
+//! | 2 | Piece | `Part`, a flag that is set if the part continues in the next frame, bytes |
+//!
+//! The Piece frames hold the replica's state, encoded like a snapshot. The directory group's state is one piece.
+//! `daemon/store/src/frozen.rs` specifies the encoding of a partition's state.
+//!
+//! The state must match the header's digest, and the header must match the Begin record that names the file.
 
 use bytes::Bytes;
 use haystack_wire::message::SnapshotId;

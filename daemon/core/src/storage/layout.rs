@@ -1,4 +1,17 @@
 //! The names of the files and subdirectories in a state directory.
+//!
+//! docs/reference/files.md lists the main files. These are the others:
+//!
+//! | Path | Contents |
+//! |---|---|
+//! | `discard-GROUP` | An empty file from `haystackd storage discard`, deleted at the next start |
+//! | `fork-CLUSTER` | An empty file from `haystackd storage fork`, deleted when the fork is complete |
+//! | `forked` | An empty file that records an earlier fork |
+//! | `label-fork-HASH` | An empty file for each applied `storage_fork` label. `HASH` is the label's XXH3-64, in 16 hexadecimal digits |
+//! | `life.next`, `shared.next`, `data/manifest.next`, `data/stamp.next`, `data.next` | Replacements in progress, completed by a rename |
+//! | `quarantine-LINEAGE-RANDOM-NAME` | A damaged checkpoint or an outdated `data` directory, in quarantine |
+//! | `quarantine-LINEAGE-life` | An identity file that could not be rebuilt. This file prevents the node from bootstrapping a cluster automatically |
+//! | `quarantine-overruled-partition-GROUP-DIGEST` | A checkpoint of a replica whose data a forced recovery has replaced |
 
 use std::collections::BTreeSet;
 use std::io;

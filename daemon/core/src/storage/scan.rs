@@ -1,4 +1,13 @@
 //! Reads the log, and distinguishes a torn final write from damage.
+//!
+//! The log ends at the first incomplete batch of the last extent. The daemon ignores that batch as an interrupted write if
+//! all of these hold:
+//!
+//! - One of its sectors was never overwritten: the sector has a valid CRC, but not this extent's salt.
+//! - No later batch of the extent has an intact sector.
+//! - The batch belongs to the daemon's most recent run, according to the manifest's Boots field.
+//!
+//! The daemon treats any other incomplete batch as damage. A transaction without its last batch is ignored.
 
 use std::ops::Range;
 

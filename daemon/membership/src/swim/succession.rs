@@ -3,6 +3,9 @@
 //! A process starts only after locking the directory, so its true predecessors have exited. An Ack to a ping sent after
 //! the claim proves that the directory is a copy. The claim is then never trusted again, even if the original goes
 //! silent.
+//!
+//! If the predecessors do not answer, a peer considers them dead. A peer that can reach a majority of the directory then
+//! marks them as permanently gone.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;

@@ -1,4 +1,15 @@
 //! The type-length-value parameters of long datagrams.
+//!
+//! | Type | Parameter | Value |
+//! |---|---|---|
+//! | `8001` | versions | lowest u8, highest u8 |
+//! | `0002` | features | u64: the bits that `wire/link/src/config.rs` defines. A link uses the features that both ends advertise |
+//! | `8003` | random | 16 bytes: random a in a HELLO, random b in a WELCOME |
+//! | `0004` | cookie | up to 64 bytes |
+//! | `0005` | reset token | 16 bytes; absent if the link is unencrypted |
+//! | `8006` | session | u64, in a WELCOME: the responder's current session with the initiator, or 0 for none |
+//! | `8007` | message | bytes |
+//! | `2a00`-`2aff` | grease | reserved; used to pad a HELLO |
 
 use bytes::BufMut;
 use haystack_base::codec::{DecodeError, Reader};

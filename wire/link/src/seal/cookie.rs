@@ -1,4 +1,7 @@
 //! Stateless address validation cookies.
+//!
+//! A *cookie* is 40 bytes and valid for 10 s. It contains its creation time (u64) and an HMAC-SHA256 under a per-process
+//! key. The HMAC covers that time, and the initiator's IPv6 or IPv4-mapped address (16 bytes), port (u16) and link end.
 
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};

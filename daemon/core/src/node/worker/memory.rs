@@ -1,4 +1,8 @@
 //! The node's memory limit.
+//!
+//! If a node stops reporting, each leader adds no more data than fitted at the last report. A leader does not copy a
+//! replica to a node that lacks the memory for it. However, up to `max_concurrent_repairs` copies from different leaders
+//! may together exceed a node's limit (docs/internals/architecture.md#memory-limits).
 
 mod ages;
 mod budget;
