@@ -1,4 +1,4 @@
-//! Links and citations must name files and headings that exist.
+//! Links and citations must name files and headings that exist, and the manual must stay short enough to read.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,6 +7,11 @@ use crate::workspace::root;
 
 /// The manual's location in the repository and in the Debian package.
 const MANUAL_PREFIXES: [&str; 2] = ["docs/", "usr/share/doc/stormy-haystack/"];
+
+/// The most words that the manual's written pages may have together, counted as by `wc -w`.
+const WORDS_MAX: usize = 48_000;
+/// The pages that `tools/references` generates, which do not count.
+const GENERATED: [&str; 5] = ["cli.md", "config.md", "json.md", "metrics.md", "redis-commands.md"];
 
 /// The text files below `dir` with their contents, without build output and fuzzing inputs.
 fn text_files(dir: &Path) -> Vec<(PathBuf, String)> {
@@ -141,6 +146,23 @@ fn source_files_cited_in_comments_exist() {
     }
     assert!(checked > 0, "found no citations");
     assert!(broken.is_empty(), "not in the repository:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn the_manual_stays_within_its_word_limit() {
+    let generated = GENERATED.map(|name| root().join("docs/reference").join(name));
+    let words: usize = text_files(&root().join("docs"))
+        .iter()
+        .filter(|(path, _)| path.extension().is_some_and(|extension| extension == "md"))
+        .filter(|(path, _)| !generated.contains(path))
+        .map(|(_, text)| text.split_whitespace().count())
+        .sum();
+    assert!(words > 0, "found no pages");
+    assert!(
+        words <= WORDS_MAX,
+        "the manual has {words} written words, over its limit of {WORDS_MAX}: state each fact once, and move the \
+         details of a single module to its rustdoc"
+    );
 }
 
 #[test]
