@@ -138,6 +138,8 @@ levels! {
         Flushes,
         /// Additions to collections that need no read.
         Additions,
+        /// The concerns of a Redis port that refuses connections, in checkups.
+        ConnectionConcerns,
     }
 }
 

@@ -9,8 +9,11 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::lane::{Lane, Policy};
 
-/// The most open connections per daemon.
-pub const CONNECTIONS_MAX: usize = 10_000;
+/// The default limit on open connections per daemon, if files and memory suffice. The limits on blocked commands and on the
+/// reply of `CLIENT LIST` leave room for this many.
+pub const CONNECTIONS_DEFAULT: usize = 65_536;
+/// The fixed limit of earlier releases, which is also the default of Redis. Applications may count on this many.
+pub const CONNECTIONS_USUAL: usize = 10_000;
 /// The default time within which a command is answered. It outlasts a 2 s stall, and go-redis resends after 3 s.
 pub const TIMEOUT: Duration = Duration::from_millis(2700);
 /// Below feature level 5, the most bytes in one request, and in all commands queued in one transaction.

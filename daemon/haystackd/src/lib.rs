@@ -22,6 +22,7 @@ mod busy_poll;
 mod cli;
 mod clock;
 mod config;
+mod connection_limit;
 mod dev;
 mod error;
 mod event_loop;

@@ -27,8 +27,10 @@ use std::time::{Duration, SystemTime};
 
 use haystack_core::config::Config;
 use haystack_core::node::{Event, Node};
-use haystack_resp::limits::{Bulk, CONNECTIONS_MAX, TIMEOUT};
-use haystack_resp::{Confirmation, Gateway, Latencies, Limit, Obstacles, Pool, Stats, Users};
+use haystack_resp::limits::{Bulk, CONNECTIONS_USUAL, TIMEOUT};
+use haystack_resp::{
+    Confirmation, ConnectionLimit, Gateway, Latencies, Limit, Obstacles, Pool, Stats, Users,
+};
 use haystack_socket::Socket;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
@@ -38,12 +40,12 @@ use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::health::{Concern, Finding, Term};
 use haystack_wire::message::shared::User;
 use haystack_wire::rng::Rng;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use slog::{Logger, crit, info, warn};
 
 use crate::clock::{Clock, unix_millis};
 use crate::config::Redelivery;
 use crate::config::resp::Resp;
+use crate::connection_limit::{self, Overload};
 use crate::error::Failure;
 use crate::local::Channel;
 use crate::random;
@@ -54,10 +56,6 @@ use peers::Observer;
 use server::Server;
 use threads::{Mailbox, Order, Threads};
 
-/// File descriptors that connections must leave for the log, the metrics port and everything else.
-const RESERVED_FILES: u64 = 512;
-/// File descriptors for each further thread: its sockets, script workers and lingering connections.
-const THREAD_FILES: u64 = 80;
 /// A gateway that withdraws answers its running writes within this time.
 const ANSWER_TIME: Duration = Duration::from_millis(250);
 /// A port that refuses clients for this long, although its node is ready, needs attention.
@@ -78,9 +76,11 @@ pub(crate) struct RedisPort {
     /// Disconnected when all threads have ended.
     ended: mpsc::Receiver<()>,
     config: Resp,
-    /// A digest of the users in effect, and the most connections that the port takes.
+    /// A digest of the users in effect.
     users: u64,
-    connections: usize,
+    /// The most connections that the setting and the file descriptors allow.
+    granted: ConnectionLimit,
+    overload: Overload,
     /// When the port was last seen to serve, or to have a reason not to.
     excused_at: Instant,
     /// The cluster whose newest users this daemon has fetched. That still holds after its node was replaced.
@@ -114,32 +114,11 @@ pub(crate) struct Report {
     pub(crate) is_serving: bool,
     pub(crate) is_resigning: bool,
     pub(crate) stats: Stats,
+    pub(crate) connection_limit: usize,
     pub(crate) latencies: Latencies,
     pub(crate) refusals: [(Limit, u64); Limit::ALL.len()],
     /// When the certificate expires.
     pub(crate) expiry: Option<SystemTime>,
-}
-
-/// Raises the limit on open files, and returns the maximum number of Redis connections that leaves descriptors for the
-/// write-ahead log and other files.
-fn connection_limit(threads: usize, log: &Logger) -> usize {
-    let reserved = RESERVED_FILES + THREAD_FILES * (threads as u64 - 1);
-    let limit = getrlimit(Resource::Nofile);
-    let wanted = CONNECTIONS_MAX as u64 + reserved;
-    if limit.current.is_some_and(|current| current < wanted) {
-        // If raising the limit fails, the current limit applies.
-        let _ = setrlimit(
-            Resource::Nofile,
-            Rlimit { current: Some(wanted.min(limit.maximum.unwrap_or(wanted))), ..limit },
-        );
-    }
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(wanted).min(wanted);
-    let connections = files.saturating_sub(reserved).max(files / 8) as usize;
-    if connections < CONNECTIONS_MAX {
-        warn!(log, "the limit on open files allows few Redis connections; raise it with `ulimit -n` or LimitNOFILE=";
-            "connections" => connections, "wanted_files" => wanted);
-    }
-    connections
 }
 
 /// The channel between the node, which is bound to `udp`, and the threads with these sockets. A thread first dials `own`, and
@@ -185,7 +164,6 @@ impl Listeners {
         };
         let settings = haystack_resp::Config {
             timeout: config.timeout,
-            connections: connection_limit(config.threads, log),
             value_limit: node.value_limit,
             memory_limit: node.memory_limit,
             is_durable,
@@ -203,6 +181,8 @@ impl Listeners {
         let pool = Pool::new(config.threads)
             .with_memory(node.memory.clone())
             .with_random_ids(u64::from_le_bytes(random::bytes()?));
+        let granted = connection_limit::grant(config.max_connections, config.threads, log);
+        pool.set_capacity(granted, node.memory_limit);
         let bind = |_| Socket::bind(SocketAddr::new(udp.ip(), 0));
         let udp_sockets =
             (0..=pool.bulk_lane()).map(bind).collect::<io::Result<Vec<_>>>().map_err(failure())?;
@@ -239,17 +219,20 @@ impl Listeners {
             thread::Builder::new().name(name.to_owned()).spawn(run).map_err(failure())?;
         }
         let shown = |addr: Option<SocketAddr>| addr.map_or_else(|| "off".to_owned(), |addr| addr.to_string());
+        let limit = pool.connection_limit();
         info!(log, "serving the Redis protocol"; "addr" => shown(config.addr), "cluster_addr" => shown(config.cluster),
             "sentinel_addr" => shown(config.sentinel.addr),
             "login" => config.users.is_some(), "users" => config.users.as_ref().map_or(0, Users::count),
-            "tls" => config.tls.is_some(), "threads" => config.threads);
+            "tls" => config.tls.is_some(), "threads" => config.threads,
+            "max_connections" => limit.count, "limited_by" => connection_limit::explain(limit.bottleneck).1);
         config.warnings(&node.keys, unix_millis()).for_each(|warning| warn!(log, "{}", warning));
         Ok(RedisPort {
             threads,
             pool,
             ended,
             users: 0,
-            connections: settings.connections,
+            granted,
+            overload: Overload::default(),
             excused_at: Instant::ZERO,
             config,
             informed_in: None,
@@ -280,6 +263,7 @@ impl RedisPort {
             is_serving: self.threads.is_serving() && !self.is_stopping && !self.is_resigning,
             is_resigning: self.is_resigning,
             stats,
+            connection_limit: self.pool.connection_limit().count,
             latencies: self.pool.latencies(),
             refusals: self.pool.refusals(),
             expiry: self.config.tls.as_ref().and_then(|tls| tls.expiry),
@@ -289,7 +273,9 @@ impl RedisPort {
     /// The settings on which clients depend. There are none if only this host can reach the port.
     pub(crate) fn terms(&self) -> Vec<Term> {
         let host = self.observer.host.as_deref();
-        host.map(|host| terms::of_port(&self.config, self.users, self.connections, host)).unwrap_or_default()
+        // A higher limit is no reason to report the peers. Those of earlier releases cannot have one.
+        let connections = self.granted.count.min(CONNECTIONS_USUAL);
+        host.map(|host| terms::of_port(&self.config, self.users, connections, host)).unwrap_or_default()
     }
 
     /// What makes clients fail here, whatever the settings of other daemons.
@@ -302,16 +288,20 @@ impl RedisPort {
         }
         let refusal = (now >= self.excused_at + REFUSAL_MAX).then_some(Finding::of(Concern::NotServing));
         let date = Duration::from_millis(unix_millis());
+        let overload =
+            self.overload.review(now, self.pool.stats().rejected, self.pool.connection_limit(), &self.log);
         refusal
             .into_iter()
+            .chain(overload)
             .chain(self.config.tls.as_ref().and_then(|tls| terms::validity(tls, date)))
             .collect()
     }
 
-    /// Takes reloaded users and certificates, for [`Self::configure`]. Turning off authentication or TLS needs a restart,
-    /// because the new config may be safe only for its own listen addresses, and the old ones are still bound.
+    /// Takes the reloaded users, certificate and connection limit, for [`Self::configure`]. Turning off authentication or TLS
+    /// needs a restart, because the new config may be safe only for its own listen addresses, and the old ones are still bound.
     pub(crate) fn reload(&mut self, keys: &KeyRing, new: Option<Resp>) {
         if let Some(new) = new {
+            self.granted = connection_limit::grant(new.max_connections, self.config.threads, &self.log);
             self.config.users = new.users.or(self.config.users.take());
             self.config.tls = self.config.tls.take().map(|old| new.tls.unwrap_or(old));
         }
@@ -327,11 +317,12 @@ impl RedisPort {
         self.config.users.as_ref().map(Users::to_records)
     }
 
-    /// Gives the threads the keys, users and certificate that are in effect.
+    /// Gives the threads the keys, users, certificate and limits that are in effect.
     pub(crate) fn configure(&mut self, node: &Node) {
         let file_users = self.file_users();
         let records = file_users.as_ref().map(|users| node.shared().users_over(users));
         self.users = terms::digest_of(records.as_deref().unwrap_or_default());
+        self.pool.set_capacity(self.granted, node.memory_limit());
         self.pool.set_cache_rules(node.shared().caches());
         if node.is_informed() {
             self.informed_in = node.cluster();

@@ -44,7 +44,7 @@ pub use haystack_commands::{limits, script};
 
 pub use connections::clients::{Confirmation, Interrupt, Pledge, User, Users};
 pub use connections::cluster::Peer;
-pub use connections::config::{Config, Port};
+pub use connections::config::{Bottleneck, Config, ConnectionLimit, Port};
 pub use connections::failover::{Daemons, Endpoint, is_primary_name};
 pub use connections::gateway::{Gateway, Handover, PendingFindings};
 pub use connections::login::{Attempt, Verdict};

@@ -98,6 +98,11 @@ fn describe(view: &View, Finding { concern, amount }: Finding) -> String {
     };
     let refuses =
         |what: &str, remedy: &str| format!("{what}, so clients can fail when they move there. {remedy}");
+    let is_full = |cause: &str, remedy: &str| {
+        format!(
+            "refuses Redis connections beyond {amount}, because of {cause}. {remedy}, or have the clients open fewer"
+        )
+    };
     match concern {
         Concern::Loss => impaired(format!("it loses {amount} % of its packets"), "Check its network interface and its link"),
         Concern::SharedLoss => format!("loses {amount} % of its packets, and its peers are no better. Check the network between them"),
@@ -189,8 +194,13 @@ fn describe(view: &View, Finding { concern, amount }: Finding) -> String {
         }
         Concern::Connections => refuses(
             &format!("takes only {amount} Redis connections, far fewer than its peers"),
-            "Raise its limit on open files (LimitNOFILE=), and restart it",
+            "Raise its `resp_max_connections` or its limit on open files (LimitNOFILE=), and restart it",
         ),
+        Concern::ConnectionLimit => is_full("`resp_max_connections`", "Raise that setting there and reload it"),
+        Concern::ConnectionFiles => {
+            is_full("its limit on open files", "Raise that limit (LimitNOFILE= or `ulimit -Hn`) and restart it")
+        }
+        Concern::ConnectionMemory => is_full("its memory", "Give it more memory or a higher `memory_ceiling` and reload it"),
         Concern::Users => refuses(
             "has other Redis users, password hashes or rights than its peers",
             "Set those users with `haystackctl user`, or give all hosts the same users file or password and reload them",

@@ -3,6 +3,7 @@
 use super::admin::Status;
 use super::format::{Amount, Counter, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use crate::ids::NodeId;
+use crate::level::{Feature, Level};
 
 /// The most terms in a [`Checkup`], which must fit into one datagram.
 pub const TERMS_LIMIT: usize = 48;
@@ -118,6 +119,20 @@ concerns! {
     31 => MemoryLimit "memory_limit",
     /// Its config has cache rules that the cluster does not follow.
     32 => IgnoredCaches "ignored_caches",
+    /// It has lately refused Redis connections beyond this number, which its config sets.
+    33 => ConnectionLimit "connection_limit",
+    /// It has lately refused Redis connections beyond this number, for lack of file descriptors.
+    34 => ConnectionFiles "connection_files",
+    /// It has lately refused Redis connections beyond this number, for lack of memory.
+    35 => ConnectionMemory "connection_memory",
+}
+
+impl Concern {
+    /// Whether a [`Checkup`] may have this concern at `level`. A daemon drops a whole checkup with one that it does not know.
+    pub const fn is_known_at(self, level: Level) -> bool {
+        !matches!(self, Self::ConnectionLimit | Self::ConnectionFiles | Self::ConnectionMemory)
+            || level.has(Feature::ConnectionConcerns)
+    }
 }
 
 /// The start of a node's ID, as the amount of a finding.

@@ -20,6 +20,7 @@ use probe::Probe;
 
 mod admin;
 mod batches;
+mod checkups;
 mod cuts;
 mod endings;
 mod fencing;

@@ -27,6 +27,8 @@ const TIMEOUT_MIN_MS: u64 = 100;
 const TIMEOUT_MAX_MS: u64 = 5000;
 /// The largest `resp_script_timeout`. A script may have to run twice within one turn on its keys.
 const SCRIPT_TIMEOUT_MAX_MS: u64 = 60_000;
+/// The largest `resp_max_connections`. By default, Linux allows a process few more files than this.
+const CONNECTIONS_MAX: u64 = 1_000_000;
 /// How long before a certificate expires the daemon warns of it.
 pub(crate) const RENEWAL: Duration = Duration::from_secs(14 * 86_400);
 
@@ -39,6 +41,7 @@ pub(crate) struct Resp {
     pub(crate) timeout: Duration,
     pub(crate) script_timeout: Duration,
     pub(crate) threads: usize,
+    pub(crate) max_connections: usize,
     pub(crate) redelivery: Redelivery,
     pub(crate) guards_resends: bool,
     pub(crate) users: Option<Users>,
@@ -99,6 +102,7 @@ impl fmt::Display for Resp {
         if self.exposed().is_some() && self.tls.is_none() {
             writeln!(f, "insecure_resp_without_tls = \"{INSECURE_WORDS}\"")?;
         }
+        writeln!(f, "resp_max_connections = {}", self.max_connections)?;
         let quote = if self.redelivery == Redelivery::Unread { "\"" } else { "" };
         writeln!(f, "resp_redeliver = {quote}{}{quote}", self.redelivery)?;
         if !self.guards_resends {
@@ -170,6 +174,11 @@ impl Check<'_> {
             Some(Threads::Auto) | None => 1,
         };
         self.range("resp_threads", u64::from(threads), 1, THREADS_MAX, |count| count.to_string());
+        let max_connections =
+            settings.resp_max_connections.map_or(limits::CONNECTIONS_DEFAULT, |count| count as usize);
+        self.range("resp_max_connections", max_connections as u64, 1, CONNECTIONS_MAX, |count| {
+            count.to_string()
+        });
         let given = [
             ("resp_users", &settings.resp_users),
             ("resp_password_file", &settings.resp_password_file),
@@ -187,6 +196,7 @@ impl Check<'_> {
             timeout: Duration::from_millis(millis),
             script_timeout: Duration::from_millis(script_millis),
             threads: threads as usize,
+            max_connections,
             redelivery: settings.resp_redeliver.unwrap_or(Redelivery::Off),
             guards_resends: settings.resp_resend_guard.unwrap_or(true),
             users: self.users(users, password_file, password),

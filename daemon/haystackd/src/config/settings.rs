@@ -225,6 +225,11 @@ settings! {
     /// 256MiB of the memory ceiling. `haystackctl init` and the image set `auto` [default: 1]
     #[structopt(long, value_name = "COUNT")]
     resp_threads: Option<Threads>,
+    /// Most connections on all Redis ports together, up to 1000000. The limit is lower if open files or memory do not
+    /// suffice; `CONFIG GET maxclients` shows it. A reload applies a change [default: 65536]
+    #[structopt(long, value_name = "COUNT")]
+    #[serde(deserialize_with = "values::de_count")]
+    resp_max_connections: Option<u32>,
     /// Requeue the element of a blocking pop if its client or daemon fails. Jobs may then run twice. With `unread`, a
     /// further command or a clean close consumes the element; with `true`, only a command does. `haystackctl init` writes
     /// `unread` [default: false]

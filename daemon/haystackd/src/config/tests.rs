@@ -72,6 +72,17 @@ fn reload_lists_changed_keys_that_need_a_restart() {
 }
 
 #[test]
+fn the_connection_limit_has_a_range_and_needs_no_restart() {
+    let load = |more: &str| load_text(&format!("founders = ['127.0.0.1']\nresp = '127.0.0.1'\n{more}"));
+    let changed = load("resp_max_connections = 200000").unwrap();
+    assert!(changed.keys_needing_restart(&load("").unwrap().to_string()).is_empty());
+    assert_eq!(changed.resp.unwrap().max_connections, 200_000);
+    for count in ["0", "1000001", "-1"] {
+        assert!(load(&format!("resp_max_connections = {count}")).is_err(), "{count}");
+    }
+}
+
+#[test]
 fn automatic_threads_follow_the_cores_and_the_memory_of_one_daemon() {
     let threads = |cores: fn() -> u64, more: &str| {
         let text = format!("founders = ['127.0.0.1']\nresp = '127.0.0.1'\nresp_threads = 'auto'\n{more}");

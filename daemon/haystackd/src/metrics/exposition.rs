@@ -190,6 +190,8 @@ impl Collector for Snapshot {
             )?;
             let refusals = redis.refusals.map(|(limit, count)| ([("limit", limit.name())], count));
             page.counter("resp_refused", "Redis requests refused without effect, by limit.", refusals)?;
+            let about = "The most Redis connections that the setting, the open files and the memory allow.";
+            page.plain_gauge("resp_max_connections", about, redis.connection_limit as f64)?;
             for gauge in redis.stats.gauges() {
                 page.plain_gauge(&format!("resp_{}", gauge.name), gauge.about, gauge.count as f64)?;
             }

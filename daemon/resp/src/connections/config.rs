@@ -1,9 +1,13 @@
 //! The settings of a gateway.
 
+mod capacity;
+
 use std::time::Duration;
 
-use haystack_commands::limits::{self, Bulk, CONNECTIONS_MAX};
+use haystack_commands::limits::{self, Bulk};
 
+pub(super) use self::capacity::Capacity;
+pub use self::capacity::{Bottleneck, ConnectionLimit};
 use super::clients::Users;
 
 /// The Redis version that the gateway reports. Clients use it to choose features.
@@ -14,8 +18,6 @@ pub(super) const REDIS_VERSION: &str = "7.2.4";
 pub struct Config {
     /// The time within which a command is answered.
     pub timeout: Duration,
-    /// The maximum number of open connections, in all gateways of the pool together.
-    pub connections: usize,
     /// Longest value, in bytes.
     pub value_limit: usize,
     /// The node's memory limit in bytes, reported by `CONFIG GET` and `INFO`.
@@ -45,7 +47,6 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             timeout: limits::TIMEOUT,
-            connections: CONNECTIONS_MAX,
             value_limit: 1 << 20,
             memory_limit: 0,
             is_durable: false,

@@ -69,6 +69,8 @@ const OUTPUT_DELAY_MAX: Duration = Duration::from_millis(3);
 pub struct Gateway {
     shared: Shared,
     connections: IdMap<ConnectionId, Box<Connection>>,
+    /// All connections without a user, and some that have logged in since. A refusal thus need not search all connections.
+    logged_out: BTreeSet<ConnectionId>,
     runnable: VecDeque<ConnectionId>,
     ready: VecDeque<ConnectionId>,
     /// The connections whose output waits for more replies, in the order of their deadlines.
@@ -147,6 +149,7 @@ impl Gateway {
         let mut gateway = Self {
             shared,
             connections: IdMap::default(),
+            logged_out: BTreeSet::new(),
             runnable: VecDeque::new(),
             ready: VecDeque::new(),
             delayed: VecDeque::new(),
@@ -328,13 +331,21 @@ impl Gateway {
     }
 
     /// Whether this gateway would admit a connection. If not, another gateway of the pool may be able to make room.
-    pub fn has_room(&self) -> bool {
+    pub fn has_room(&mut self) -> bool {
         self.shared.pool.open_connections() < self.connections_max() || self.oldest_anonymous().is_some()
     }
 
-    fn oldest_anonymous(&self) -> Option<ConnectionId> {
+    fn oldest_anonymous(&mut self) -> Option<ConnectionId> {
         self.shared.logins.users()?;
-        self.connections.iter().filter(|(_, connection)| connection.is_anonymous()).map(|(id, _)| *id).min()
+        while let Some(id) = self.logged_out.first()
+            && self.connections.get(id).is_none_or(|it| it.session.user.is_some())
+        {
+            self.logged_out.pop_first();
+        }
+        self.logged_out
+            .iter()
+            .copied()
+            .find(|id| self.connections.get(id).is_some_and(|it| it.is_anonymous()))
     }
 
     /// Admits a new connection. At the connection limit, an unauthenticated connection is closed to make room.
@@ -366,6 +377,7 @@ impl Gateway {
         if port != Port::Sentinel {
             self.shared.pool.clients.write().insert(id, Arc::clone(&connection.session.client));
         }
+        self.logged_out.extend(connection.session.user.is_none().then_some(id));
         self.connections.insert(id, connection);
         self.shared.stats.own.accepted += 1;
         self.shared.stats.own.connections = self.connections.len() as u64;
@@ -553,6 +565,7 @@ impl Gateway {
             if let Some(connection) = self.connections.get_mut(&id) {
                 let has_more = connection.advance(&mut self.shared);
                 connection.tend_subscriber(&mut self.shared);
+                self.logged_out.extend(connection.session.user.is_none().then_some(id));
                 connection.is_runnable = has_more;
                 self.runnable.extend(has_more.then_some(id));
                 if connection.has_news() {
@@ -640,6 +653,7 @@ impl Gateway {
     fn update(&mut self, id: ConnectionId, change: impl FnOnce(&mut Connection, &mut Shared)) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         change(connection, &mut self.shared);
+        self.logged_out.extend(connection.session.user.is_none().then_some(id));
         connection.tend_subscriber(&mut self.shared);
         connection.review_blocking(&mut self.shared);
         connection.review_kill(self.shared.now, &mut self.shared.backend, &mut self.shared.clients);
@@ -653,6 +667,7 @@ impl Gateway {
             self.shared.pool.close_connection(id);
             connection.session.client.inbox.write().close();
             self.connections.swap_remove(&id);
+            self.logged_out.remove(&id);
             self.shared.executor.escalations.disconnects.remove(&id);
             self.shared.stats.own.connections = self.connections.len() as u64;
         } else if connection.needs_turn(&self.shared) && !std::mem::replace(&mut connection.is_runnable, true)

@@ -15,7 +15,12 @@ pub(super) use self::holders::Intake;
 /// The share exceeds the memory in use by this much, so that small commands rarely lock the budget.
 const STEP_BYTES: usize = 128 << 10;
 /// An estimate of the memory of a connection without its buffers.
-const CONNECTION_BYTES: usize = 2 << 10;
+pub(super) const CONNECTION_BYTES: usize = 2 << 10;
+
+/// The memory for what clients may keep for any time, once the records have grown by `growth` bytes.
+pub(super) fn lasting_bytes(budget: &Budget, growth: u64) -> usize {
+    (budget.guaranteed(Use::Connections) + budget.attainable().saturating_sub(growth) / 2) as usize
+}
 
 /// All figures but the share describe the whole daemon at the latest [`Self::cover`].
 #[derive(Debug)]
@@ -66,7 +71,7 @@ impl Memory {
         self.held = self.budget.held(Use::Connections) as usize;
         let reach = self.held + self.budget.available(Use::Connections) as usize;
         self.capacity = reach.saturating_sub(self.budget.deficit() as usize).max(self.guaranteed);
-        self.lasting = self.guaranteed + self.budget.attainable() as usize / 2;
+        self.lasting = lasting_bytes(&self.budget, 0);
     }
 
     /// This gateway's share.
@@ -96,10 +101,6 @@ impl Memory {
 
     pub(super) const fn connection_bytes(&self) -> usize {
         CONNECTION_BYTES + self.stream_bytes
-    }
-
-    pub(super) const fn connections_max(&self) -> usize {
-        self.lasting / self.connection_bytes()
     }
 
     pub(super) fn subscription_bytes_max(&self) -> usize {

@@ -21,6 +21,7 @@ pub use self::allowances::{Allowances, Loan};
 pub use self::load::LoadMeter;
 use super::clients::Registry;
 use super::cluster::Primaries;
+use super::config::{Capacity, ConnectionLimit};
 use super::failover::Names;
 use super::login::{Attempt, Verdict, Verifier};
 use super::resends::{Marks, Overdue};
@@ -75,6 +76,7 @@ pub struct Pool {
     pub(super) node: Locked<NodeStats>,
     /// The highest [`NodeStats::used_bytes`] so far.
     pub(super) peak_bytes: Locked<[u64; Database::COUNT as usize]>,
+    pub(super) capacity: Locked<Capacity>,
     connections: Locked<Connections>,
     /// The statistics that each gateway has last published.
     stats: Locked<Vec<Stats>>,
@@ -204,6 +206,18 @@ impl Pool {
     pub(super) fn stats_without(&self, gateway: usize) -> Stats {
         let stats = self.stats.read();
         stats[..gateway].iter().chain(&stats[gateway + 1..]).fold(Stats::default(), Stats::plus)
+    }
+
+    /// Sets the most connections that the driver allows, and the size to which the node's records may grow.
+    pub fn set_capacity(&self, granted: ConnectionLimit, memory_limit: u64) {
+        let mut capacity = self.capacity.write();
+        *capacity = Capacity { granted, memory_limit, ..*capacity };
+    }
+
+    /// The limit on connections that is in force.
+    pub fn connection_limit(&self) -> ConnectionLimit {
+        let capacity = *self.capacity.read();
+        capacity.limit(&self.memory)
     }
 
     pub(super) fn open_connections(&self) -> usize {

@@ -10,6 +10,7 @@ mod bulk;
 mod caches;
 mod ceiling;
 mod claims;
+mod connection_limit;
 mod contention;
 mod databases;
 mod diagnosis;

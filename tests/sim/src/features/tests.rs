@@ -24,6 +24,7 @@ const EXCLUDED: &[(&str, &str)] = &[
         "resp_cluster resp_sentinel resp_sentinel_names resp_sentinel_auth resp_sentinel_tls",
         "these ports direct client libraries to a daemon, so `tests/clients` tests them with real libraries",
     ),
+    ("resp_max_connections", "it only refuses a connection, before that has sent a command"),
     ("resp_password_file", "rights only refuse a command, before that has any effect"),
     (
         "resp_tls_cert resp_tls_key insecure_resp_without_tls",

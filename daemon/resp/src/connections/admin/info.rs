@@ -92,7 +92,7 @@ fn clients(_: &Session, shared: &Shared) -> String {
         blocked_clients: stats.blocked,
         tracking_clients: stats.tracking_clients,
         pubsub_clients: stats.subscribers,
-        maxclients: shared.config.connections,
+        maxclients: shared.pool.connection_limit().count,
     }
 }
 

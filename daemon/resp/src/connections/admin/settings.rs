@@ -52,6 +52,9 @@ fn unchangeable(name: &[u8]) -> Reply {
         "ERR set maxmemory-policy in a CONFIG SET of its own, outside MULTI"
     } else if name == b"notify-keyspace-events" {
         "ERR set notify-keyspace-events in a CONFIG SET of its own, outside MULTI"
+    } else if name == b"maxclients" {
+        "ERR CONFIG SET cannot change maxclients; set `resp_max_connections` in each daemon's config and reload it. The \
+         limit is lower if the daemon lacks open files (LimitNOFILE=) or memory (`memory_ceiling`)"
     } else {
         "ERR CONFIG SET cannot change settings here; edit the daemon's config file or variables, or see `haystackctl config`"
     })
@@ -74,7 +77,7 @@ fn settings(session: &Session, shared: &Shared) -> Vec<(&'static str, String)> {
         ("hll-sparse-max-bytes", SPARSE_COUNTER_BYTES_MAX.to_string()),
         ("latency-monitor-threshold", "0".to_owned()),
         ("latency-tracking", "no".to_owned()),
-        ("maxclients", config.connections.to_string()),
+        ("maxclients", shared.pool.connection_limit().count.to_string()),
         ("maxmemory", config.memory_limit.to_string()),
         ("maxmemory-policy", policy_name(session, &shared.pool).to_owned()),
         ("notify-keyspace-events", shared.backend.audience.classes().to_string()),

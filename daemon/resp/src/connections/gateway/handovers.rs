@@ -58,6 +58,7 @@ impl Gateway {
             return None;
         }
         let mut connection = self.connections.swap_remove(&id)?;
+        self.logged_out.remove(&id);
         connection.publish_write(&self.shared, gateway);
         connection.discharge(&mut self.shared.stats.own);
         self.shared.stats.own.connections = self.connections.len() as u64;

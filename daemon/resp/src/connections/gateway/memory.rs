@@ -39,7 +39,8 @@ const JOBS_DIVISOR: usize = 16;
 
 impl Gateway {
     /// Sets the memory that the driver needs for each connection, such as that of TLS.
-    pub const fn set_stream_bytes(&mut self, bytes: usize) {
+    pub fn set_stream_bytes(&mut self, bytes: usize) {
+        self.shared.pool.capacity.write().stream_bytes = bytes;
         self.shared.memory.stream_bytes = bytes;
     }
 
@@ -52,7 +53,7 @@ impl Gateway {
     }
 
     pub(super) fn connections_max(&self) -> usize {
-        self.shared.config.connections.min(self.shared.memory.connections_max())
+        self.shared.pool.connection_limit().count
     }
 
     /// The memory that changes with each command. The native client encodes a running command once more.

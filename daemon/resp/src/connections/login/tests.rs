@@ -26,13 +26,9 @@ struct Daemon {
 
 impl Daemon {
     fn new() -> Self {
-        Self::with(Config::default())
-    }
-
-    fn with(config: Config) -> Self {
         let users = Users::parse(&format!("web {RIGHT} read\nops {OTHER} read\nbot {TOKEN} read")).ok();
         let pool = Pool::new(2);
-        let config = Config { users, sentinel_auth: true, ..config };
+        let config = Config { users, sentinel_auth: true, ..Config::default() };
         let gateways = [0, 1].map(|index| {
             let client = haystack_client_core::Config::new(vec![SocketAddr::from(([127, 0, 0, 1], 7400))]);
             Gateway::in_pool(pool.clone(), index, config.clone(), client, Instant::ZERO, Rng::from_u64(1))
@@ -250,10 +246,22 @@ fn stopping_gateway_does_not_wait_for_a_login() {
 
 #[test]
 fn waiting_login_gives_way_at_the_connection_limit() {
-    let mut daemon = Daemon::with(Config { connections: 2, ..Config::default() });
+    let mut daemon = Daemon::new();
+    daemon.pool.set_capacity(crate::ConnectionLimit { count: 2, ..Default::default() }, 0);
     let [(at, id), _, client] = ["AUTH web a", "AUTH web b", "AUTH bot test"].map(|it| daemon.open(it));
     assert!(daemon.gateways[at].is_abandoned(id));
     assert_eq!(daemon.replies(client), "+OK");
+}
+
+#[test]
+fn connection_that_has_logged_out_gives_way_at_the_connection_limit() {
+    let mut daemon = Daemon::new();
+    daemon.pool.set_capacity(crate::ConnectionLimit { count: 2, ..Default::default() }, 0);
+    let [client @ (at, id), _] = ["AUTH bot test"; 2].map(|it| daemon.open(it));
+    assert!(!daemon.gateways[at].has_room());
+    daemon.send(client, "RESET");
+    daemon.open("AUTH bot test");
+    assert!(daemon.gateways[at].is_abandoned(id));
 }
 
 #[test]

@@ -37,7 +37,8 @@ stats! {
     /// The memory of the optimistic jobs' reads, writes and replies.
     pub(crate) job_bytes: usize,
     pub(crate) accepted: u64,
-    pub(crate) rejected: u64,
+    /// The number of connections that were refused, or closed before their login to make room.
+    pub rejected: u64,
     pub(crate) evicted: u64,
     pub(crate) commands: u64,
     pub(crate) input_bytes: u64,

@@ -131,8 +131,11 @@ fn fill(store: &Store, limit: usize) {
 fn new_connection_is_refused_while_ten_thousand_are_open() {
     let limit = getrlimit(Resource::Nofile);
     assert!(limit.maximum.is_none_or(|files| files >= 11_000), "this test needs `ulimit -Hn` of 11000");
-    Abuse { prepare: |cluster| cluster.ulimit("n1", "-Sn 1024"), run: |store| fill(store, 10_000) }
-        .is_survived(Timing::Default);
+    let prepare = |cluster: &mut Cluster| {
+        cluster.ulimit("n1", "-Sn 1024");
+        cluster.add_flags("n1", &["--resp-max-connections", "10000"]);
+    };
+    Abuse { prepare, run: |store| fill(store, 10_000) }.is_survived(Timing::Default);
 }
 
 #[test]

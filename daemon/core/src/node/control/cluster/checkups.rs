@@ -10,6 +10,7 @@
 //! | `shared_loss` | The node loses 10 % of its packets, but its peers are no better |
 //! | `lag` | A voter needs over 5 s to store and apply what was decided, or has needed over 1 s for 10 s |
 //! | `not_serving` | The Redis port has refused clients for 5 s, although the node is ready and reaches a majority of some partition |
+//! | `connection_limit`, `connection_files`, `connection_memory` | The Redis port has refused a connection within 30 s, because of its setting, its file descriptors or its memory |
 //! | `certificate_invalid`, `certificate_expiring` | The certificate is not valid now, or expires within 14 days |
 //! | `reload_failed`, `restart_pending` | The latest reload has failed, or has found changes that need a restart |
 //! | `ignored_users`, `ignored_keys`, `ignored_memory_limit`, `ignored_caches` | The shared configuration overrides an edit of the host's files |
@@ -116,6 +117,7 @@ impl Checkups {
         if has_checkup {
             self.examine(cx);
         }
+        let level = cx.worker.mode().level;
         let understands =
             |(link, _): &(_, NodeId)| cx.transport.endpoint().has_feature(*link, Features::HEALTH);
         for (link, node) in cx.transport.peers().filter(understands).collect::<Vec<_>>() {
@@ -129,7 +131,12 @@ impl Checkups {
                 let checkup = PeerMessage::Checkup(Box::new(Checkup {
                     sequence: is_probed.then_some(sequence),
                     vitals: self.health.vitals(now),
-                    findings: self.findings.clone(),
+                    findings: self
+                        .findings
+                        .iter()
+                        .copied()
+                        .filter(|it| it.concern.is_known_at(level))
+                        .collect(),
                     terms: self.terms.clone(),
                 }));
                 if is_probed {
