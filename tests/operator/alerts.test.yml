@@ -210,10 +210,11 @@ tests:
       - {series: 'haystack_attention{job="healthy",instance="a",concern="users"}', values: '0x60'}
       - {series: 'haystack_attention{job="healthy",instance="a",concern="recovering"}', values: '1x60'}
       - {series: 'haystack_attention{job="faulty",instance="a",concern="users"}', values: '1x60'}
+      - {series: 'haystack_attention{job="faulty",instance="a",concern="connection_files"}', values: '1x60'}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
-        exp_samples: [{labels: '{alertname="HaystackClientsWouldFail",job="faulty"}', value: 1}]
+        exp_samples: [{labels: '{alertname="HaystackClientsWouldFail",job="faulty"}', value: 2}]
   - interval: 1m
     input_series:
       - {series: 'haystack_config_reload_failed{job="healthy",instance="a"}', values: '0x60'}

@@ -166,7 +166,7 @@ groups:
           summary: "The clock of {{ $labels.instance }} differs from the others"
           runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackclockskewed
       - alert: HaystackClientsWouldFail
-        expr: haystack_attention{concern=~"keys|value_limit|redis_port|not_serving|connections|users|tls|sentinel|certificate_(invalid|issuer|name|address)"} == 1
+        expr: haystack_attention{concern=~"keys|value_limit|redis_port|not_serving|connections|connection_(limit|files|memory)|users|tls|sentinel|certificate_(invalid|issuer|name|address)"} == 1
         for: 10m
         labels: {severity: warning}
         annotations:
