@@ -4,6 +4,7 @@
 
 mod catching_up;
 mod churn;
+mod connections;
 mod full;
 mod kernel;
 mod replication;
