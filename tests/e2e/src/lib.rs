@@ -18,16 +18,26 @@
 pub mod load;
 pub mod operations;
 
+use std::ffi::OsString;
 use std::process::Command;
 
 pub use haystack_launcher::*;
 pub use haystack_linear as linear;
 
-/// Builds the command of a real Redis server that saves nothing. `HAYSTACK_REDIS_SERVER` may name the program.
+/// The real Redis server of most tests. `HAYSTACK_REDIS_SERVER` may name the program.
+pub fn redis_program() -> OsString {
+    std::env::var_os("HAYSTACK_REDIS_SERVER").unwrap_or("redis-server".into())
+}
+
+/// Builds the command of that server, which saves nothing.
 pub fn redis_server(address: &str) -> Command {
+    redis_server_of(redis_program(), address)
+}
+
+/// Like [`redis_server`], with another program.
+pub fn redis_server_of(program: OsString, address: &str) -> Command {
     let (host, port) = address.split_once(':').unwrap();
-    let mut command =
-        process::command(std::env::var_os("HAYSTACK_REDIS_SERVER").unwrap_or("redis-server".into()));
+    let mut command = process::command(program);
     command.args(["--bind", host, "--port", port, "--save", ""]);
     command
 }

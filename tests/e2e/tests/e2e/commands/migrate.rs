@@ -3,17 +3,19 @@
 mod access;
 mod caches;
 mod export;
+mod follow;
 mod groups;
 mod interrupted;
 mod round_trip;
 mod unreliable;
 
+use std::ffi::OsString;
 use std::io::Write as _;
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use haystack_e2e::{poll, ports, redis_server};
+use haystack_e2e::{poll, ports, redis_program, redis_server_of};
 use serde_json::{Value, json};
 
 use super::collections::{call, drafts, with_redis_port};
@@ -31,18 +33,38 @@ end";
 struct Redis {
     address: String,
     connection: redis::Connection,
-    _process: Process,
+    process: Process,
+    command: Command,
     dir: tempfile::TempDir,
 }
 
 impl Redis {
     fn start(flags: &[&str]) -> Self {
+        Self::start_program(redis_program(), &[&["--enable-debug-command", "yes"], flags].concat())
+    }
+
+    fn start_program(program: OsString, flags: &[&str]) -> Self {
         let address = ports::address();
         let dir = tempfile::tempdir().unwrap();
-        let mut command = redis_server(&address);
-        let _process = spawn(command.args(["--enable-debug-command", "yes"]).args(flags).current_dir(&dir));
+        let mut command = redis_server_of(program, &address);
+        let process = spawn(command.args(flags).current_dir(&dir));
+        Self { connection: Self::await_start(&address), address, process, command, dir }
+    }
+
+    fn await_start(address: &str) -> redis::Connection {
         let client = redis::Client::open(format!("redis://{address}")).unwrap();
-        Self { connection: poll("Redis", || client.get_connection().ok()), address, _process, dir }
+        let is_loaded = |it: &mut redis::Connection| {
+            !redis::cmd("DBSIZE").exec(it).is_err_and(|error| error.code() == Some("LOADING"))
+        };
+        poll("Redis", || client.get_connection().ok().take_if(is_loaded))
+    }
+
+    /// Kills the server, and starts it again on what it has saved.
+    fn restart(&mut self) {
+        self.process.child.kill().unwrap();
+        self.process.child.wait().unwrap();
+        self.process = spawn(&mut self.command);
+        self.connection = Self::await_start(&self.address);
     }
 
     /// Runs command lines that are separated by `; `.
@@ -364,4 +386,13 @@ fn a_file_and_the_clusters_own_port_are_refused_as_sources() {
     assert_eq!(import(&other, &format!("127.0.0.1:{port} --mirror --yes"), 0)["deleted"], 1);
     let file = tempfile::NamedTempFile::new().unwrap();
     fails(&own, &format!("import {}", file.path().display()), 2, "start a `redis-server`");
+    std::fs::write(&file, b"REDIS0012\xfa\x09redis-ver").unwrap();
+    for verb in ["import", "load"] {
+        fails(
+            &own,
+            &format!("{verb} {}", file.path().display()),
+            2,
+            "Redis 7.4 or later, and Valkey refuses it",
+        );
+    }
 }

@@ -4,14 +4,14 @@ use haystack_e2e::metrics;
 
 use super::*;
 
-fn small_cache(flags: &[&str]) -> (Cluster, redis::Connection) {
+pub(super) fn small_cache(flags: &[&str]) -> (Cluster, redis::Connection) {
     let (cluster, ours) = with_redis_port(&[&["--memory-limit", "16MiB"], flags].concat());
     ok(&cluster, "cache add --db 0");
     (cluster, ours)
 }
 
 /// Writes keys of 100 kB each.
-fn write_pages(connection: &mut redis::Connection, prefix: &str, count: usize) {
+pub(super) fn write_pages(connection: &mut redis::Connection, prefix: &str, count: usize) {
     let value = "x".repeat(100_000);
     (0..count).for_each(|n| call(connection, &format!("SET {prefix}{n} {value}")));
 }

@@ -2,8 +2,8 @@
 //!
 //! `HAYSTACK_STORE_SEED` sets the seed of the random store.
 
-mod contents;
-mod generator;
+pub(super) mod contents;
+pub(super) mod generator;
 
 use std::fs::File;
 
@@ -11,6 +11,12 @@ use contents::{Contents, Detail};
 use generator::Generator;
 
 use super::*;
+
+pub(super) fn seed() -> u64 {
+    let seed = std::env::var("HAYSTACK_STORE_SEED").map_or(0, |seed| seed.parse().unwrap());
+    println!("HAYSTACK_STORE_SEED={seed}");
+    seed
+}
 
 /// A new cluster, and a client of its Redis port. The settings that concern the tools are the defaults.
 fn new_cluster() -> (Cluster, redis::Client) {
@@ -22,7 +28,7 @@ fn new_cluster() -> (Cluster, redis::Client) {
 }
 
 /// Waits until the port serves, which it does not during a restore.
-fn connect(client: &redis::Client) -> redis::Connection {
+pub(super) fn connect(client: &redis::Client) -> redis::Connection {
     poll("the Redis port", || {
         let mut connection = client.get_connection().ok()?;
         redis::cmd("DBSIZE").exec(&mut connection).ok().map(|()| connection)
@@ -56,8 +62,7 @@ fn copy_in_every_way(seed: u64, fill: impl FnOnce(&mut Generator<'_>)) {
 #[test]
 #[ignore = "tests/run e2e: needs redis-server"]
 fn a_random_store_survives_every_tool() {
-    let seed = std::env::var("HAYSTACK_STORE_SEED").map_or(0, |seed| seed.parse().unwrap());
-    println!("HAYSTACK_STORE_SEED={seed}");
+    let seed = seed();
     // The largest collections take most of the time, so the default seed has none.
     copy_in_every_way(seed, |generator| {
         generator.fill();

@@ -13,10 +13,12 @@ const INCIDENTAL: [&str; 4] = ["radix-tree-keys", "radix-tree-nodes", "recorded-
 
 /// What a copy must preserve.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Detail {
+pub(in super::super) enum Detail {
     Full,
     /// Redis cannot set the times of consumers, and newer versions cap a group's count of entries at its stream's.
     Portable,
+    /// Like `Portable`, without what Redis 6 does not report.
+    Redis6,
 }
 
 struct Key {
@@ -26,13 +28,16 @@ struct Key {
 }
 
 /// The keys by database and name.
-pub(super) struct Contents(BTreeMap<(u8, Vec<u8>), Key>);
+pub(in super::super) struct Contents(BTreeMap<(u8, Vec<u8>), Key>);
 
 impl Contents {
-    pub(super) fn read(connection: &mut Connection) -> Self {
+    pub(in super::super) fn read(connection: &mut Connection) -> Self {
         let mut keys = BTreeMap::new();
         for database in 0..Database::COUNT {
-            cmd("SELECT").arg(database).exec(connection).unwrap();
+            match cmd("SELECT").arg(database).exec(connection) {
+                Err(error) if error.to_string().contains("cluster mode") => break,
+                selected => selected.unwrap(),
+            }
             for name in cmd("KEYS").arg("*").query::<Vec<Vec<u8>>>(connection).unwrap() {
                 let key = Key::read(connection, &name);
                 keys.insert((database, name), key);
@@ -41,7 +46,13 @@ impl Contents {
         Self(keys)
     }
 
-    pub(super) fn assert_equal(&self, copy: &Self, detail: Detail, tool: &str) {
+    /// Adds the keys of another primary of the same Redis Cluster.
+    pub(in super::super) fn join(mut self, other: Self) -> Self {
+        self.0.extend(other.0);
+        self
+    }
+
+    pub(in super::super) fn assert_equal(&self, copy: &Self, detail: Detail, tool: &str) {
         for id @ (database, name) in self.0.keys().chain(copy.0.keys()) {
             let about =
                 format!("{tool}: key `{:.80}` of database {database}", name.escape_ascii().to_string());
@@ -109,7 +120,14 @@ fn facts(reply: &Value, detail: Detail, mut added: i64) -> Value {
     for [name, value] in reply.as_sequence().unwrap().as_chunks().0 {
         let value = match (str::from_utf8(bytes(name)).unwrap(), value) {
             (name, _) if INCIDENTAL.contains(&name) => continue,
-            ("seen-time" | "active-time", _) if detail == Detail::Portable => continue,
+            // Redis 8 has features of streams that only its own commands use.
+            (name, _) if ["idmp-", "pids-", "iids-", "nacked-"].iter().any(|it| name.starts_with(it)) => {
+                continue;
+            }
+            ("seen-time" | "active-time", _) if detail != Detail::Full => continue,
+            ("max-deleted-entry-id" | "entries-added" | "entries-read", _) if detail == Detail::Redis6 => {
+                continue;
+            }
             ("entries-read", Value::Int(read)) if detail == Detail::Portable => Value::Int(added.min(*read)),
             ("entries-added", Value::Int(count)) => {
                 added = *count;

@@ -66,20 +66,23 @@ const LONG_LENGTHS: [usize; 5] = [1 << 20, VALUE_LIMIT, ROW_BYTES_MAX, TRANSACTI
 const DATABASES: [u8; 4] = [0, 0, 1, 15];
 const SMALL_COMMANDS: usize = 1500;
 
-pub(super) struct Generator<'a> {
+pub(in super::super) struct Generator<'a> {
     rng: Rng,
     connection: &'a mut Connection,
     /// The names of the keys that `K` chooses from.
     keys: Vec<Vec<u8>>,
+    /// Whether the server is a real Redis. Old ones crash on the largest offsets, and all repeat binary names in their
+    /// errors, which the client library cannot parse.
+    is_redis: bool,
 }
 
 impl<'a> Generator<'a> {
-    pub(super) fn new(seed: u64, connection: &'a mut Connection) -> Self {
-        Self { rng: Rng::from_u64(seed), connection, keys: Vec::new() }
+    pub(in super::super) fn new(seed: u64, connection: &'a mut Connection) -> Self {
+        Self { rng: Rng::from_u64(seed), connection, keys: Vec::new(), is_redis: false }
     }
 
     /// Runs commands that `; ` or line feeds separate. All must succeed.
-    pub(super) fn run_script(&mut self, script: &str) {
+    pub(in super::super) fn run_script(&mut self, script: &str) {
         let lines = script.lines().filter(|line| !line.is_empty() && !line.starts_with("--"));
         for template in lines.flat_map(|line| line.split("; ")) {
             self.command(template)
@@ -88,7 +91,7 @@ impl<'a> Generator<'a> {
         }
     }
 
-    pub(super) fn fill(&mut self) {
+    pub(in super::super) fn fill(&mut self) {
         let longest = self.below(TYPES);
         for kind in 0..TYPES {
             let long = self.pick(&LONG_LENGTHS);
@@ -105,7 +108,7 @@ impl<'a> Generator<'a> {
     }
 
     /// Adds a collection with more rows than one log entry can change.
-    pub(super) fn add_huge_collection(&mut self) {
+    pub(in super::super) fn add_huge_collection(&mut self) {
         let kind = 1 + self.below(TYPES - 1);
         self.add_elements(kind, EDITED_ROWS_MAX + 1);
     }
@@ -122,6 +125,20 @@ impl<'a> Generator<'a> {
             self.keys = names.iter().skip(kind).step_by(KINDS.len()).cloned().collect();
             self.run_any(kind);
         }
+    }
+
+    /// Runs a random command on one of a few keys of a real Redis, whose names begin with `tag`.
+    pub(in super::super) fn change_small_key(&mut self, databases: &[u8], tag: &str) {
+        self.is_redis = true;
+        let database = self.pick(databases);
+        self.run_script(&format!("select {database}"));
+        let kind = if self.rng.chance(0.3) { STREAM } else { self.below(KINDS.len()) };
+        self.keys = Vec::from_iter((0..6).map(|number| format!("{tag}{kind}:{number}").into_bytes()));
+        if self.rng.chance(0.05) {
+            let template = self.pick(&["del K", "unlink K K", "pexpire K 1"]);
+            return self.run_script(template);
+        }
+        self.run_any(kind);
     }
 
     /// Runs a random command. Many do not suit their key's state, and fail.
@@ -212,10 +229,21 @@ impl<'a> Generator<'a> {
                 let length = self.around(length);
                 return self.text(length);
             }
-            "G" => return self.pick(&[&b"g"[..], b"g", b"g", b"", &[0xff; NAME_BYTES_MAX]]).to_vec(),
+            "G" => {
+                return self
+                    .pick(&[
+                        &b"g"[..],
+                        b"g",
+                        b"g",
+                        b"",
+                        &[if self.is_redis { b'n' } else { 0xff }; NAME_BYTES_MAX],
+                    ])
+                    .to_vec();
+            }
             "EMPTY" => return Vec::new(),
             "BINARY" => return b"\0\t\r\n\xff".to_vec(),
             "MAX" => return MAX_ID.into(),
+            "N" if self.is_redis => "0 0 1 1 2 3 70",
             "N" => NUMBERS,
             "F" => SCORES,
             "I" => IDS,

@@ -1,0 +1,145 @@
+//! No fault on either side ends with status 0 and a difference, or overwrites an application's write.
+
+use super::*;
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn a_gap_in_the_feed_starts_a_new_pass() {
+    let (cluster, mut ours) = with_redis_port(&[]);
+    let mut redis = Redis::start(&[]);
+    for (fault, reason) in [
+        ("CLIENT KILL TYPE pubsub; SET text missed; DEL list3", "lost the changes"),
+        ("SWAPDB 0 1", "swapped"),
+        ("SWAPDB 0 2; CONFIG RESETSTAT", "reset its statistics"),
+        ("FLUSHDB", "flushed"),
+    ] {
+        // Once while the follower is waiting, and once together with the cue.
+        for is_late in [false, true] {
+            redis.run("FLUSHALL; SET text v; SELECT 1; SET one v; SELECT 0");
+            redis.fill(3);
+            let follower = Follower::start(&cluster, &format!("{} --mirror", redis.address));
+            follower.unnoticed(|| {
+                redis.run(fault);
+                if is_late {
+                    follower.0.signal(Signal::USR1);
+                }
+            });
+            assert!(follower.until("comparing all keys again").contains(reason), "{fault}");
+            follower.finish(0);
+            redis.assert_copied_to(&mut ours);
+        }
+    }
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn a_remaining_writer_fails_the_import_but_expiry_does_not() {
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
+    redis.run("XADD jobs 1-1 f v; XGROUP CREATE jobs g 0; XREADGROUP GROUP g c STREAMS jobs >");
+    let mut writer = redis.connect();
+    for (line, key) in [
+        ("INCR counter", "counter"),
+        ("SET same value", "same"),
+        ("EVAL redis.call('set','brief',1)redis.call('del','brief') 0", "brief"),
+        ("XCLAIM jobs g c 0 1-1", "jobs"),
+    ] {
+        let follower = Follower::start(&cluster, &format!("{} --mirror", redis.address));
+        let report = while_writing(|| call(&mut writer, line), || follower.finish(1));
+        assert_eq!(problems(&report), json!({ "changed": 1 }), "{line}");
+        assert!(report["problems"][0]["examples"][0]["key"].to_string().contains(key), "{report}");
+    }
+    let follower = Follower::start(&cluster, &format!("{} --mirror", redis.address));
+    let expiring = "for i = 1, 3000 do redis.call('set', i, i, 'px', i * 3) end";
+    redis::cmd("EVAL").arg((expiring, 0)).exec(&mut redis.connection).unwrap();
+    follower.finish(0);
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn a_write_to_the_cluster_stops_the_follower_and_is_kept() {
+    let (cluster, mut ours) = with_redis_port(&[]);
+    let mut redis = Redis::start(&[]);
+    for (line, read, kept) in [
+        ("SET counter live", "GET counter", Some("live")),
+        ("SET new live", "GET new", Some("live")),
+        ("LPOP queue", "LINDEX queue 0", None),
+        ("FLUSHDB", "GET counter", None),
+    ] {
+        redis.run("FLUSHALL; RPUSH queue job; SET counter 0");
+        let follower = Follower::start(&cluster, &format!("{} --mirror", redis.address));
+        let mut writer = redis.connect();
+        let write = || ["INCR counter", "LSET queue 0 job"].iter().for_each(|line| call(&mut writer, line));
+        let report = while_writing(write, || {
+            call::<()>(&mut ours, line);
+            follower.end(1)
+        });
+        assert!(message(&report).contains("another client"), "{report}");
+        assert_eq!(call::<Option<String>>(&mut ours, read).as_deref(), kept, "{line}");
+    }
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn a_restarted_source_is_followed_unless_it_has_lost_its_keys() {
+    let (cluster, mut ours) = with_redis_port(&[]);
+    let mut redis = Redis::start(&[]);
+    redis.fill(3);
+    let follower = Follower::start(&cluster, &redis.address);
+    follower.unnoticed(|| {
+        redis.run("SAVE; SET unsaved v");
+        redis.restart();
+        redis.run("SET missed v");
+    });
+    until_reply(&mut ours, "GET missed", Some("v"));
+    follower.until("ready:");
+    redis.assert_copied_to(&mut ours);
+    std::fs::remove_file(redis.dir.path().join("dump.rdb")).unwrap();
+    redis.restart();
+    assert!(message(&follower.end(1)).contains("before its restart"));
+    assert_eq!(call::<u64>(&mut ours, "DBSIZE"), 6);
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn a_source_that_has_become_a_replica_is_not_followed() {
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
+    redis.fill(3);
+    let mut replica = redis.replica();
+    let follower = Follower::start(&cluster, &redis.address);
+    follower.unnoticed(|| {
+        redis.until_info("state=online");
+        redis.run("FAILOVER");
+        replica.until_info("role:master");
+        redis.until_info("master_link_status:up");
+        follower.0.signal(Signal::USR1);
+    });
+    assert!(message(&follower.end(4)).contains("name the primary"));
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn a_failover_and_a_split_of_the_cluster_lose_no_change() {
+    let port = ports::address();
+    let mut cluster = Cluster::unstarted(3, &["--partitions=2"]);
+    cluster.add_flags("n1", &["--resp", &port]);
+    cluster.start_all();
+    let mut redis = Redis::start(&[]);
+    redis.fill(3);
+    let follower = Follower::start(&cluster, &redis.address);
+    let mut writer = redis.connect();
+    let mut number = 0;
+    let write = || {
+        number += 1;
+        call(&mut writer, &format!("SET k{} {number}", number % 200))
+    };
+    while_writing(write, || {
+        cluster.order(&["split", "1"]);
+        cluster.order(&["transfer-leader", "2", "n3"]);
+        cluster.kill("n3");
+    });
+    follower.finish(0);
+    redis
+        .assert_copied_to(&mut round_trip::connect(&redis::Client::open(format!("redis://{port}")).unwrap()));
+}
