@@ -32,4 +32,5 @@ function work() {
 }
 
 const client = { produce, work }[process.argv[2]]();
+process.on("SIGTERM", () => client.close().then(() => process.exit()));
 client.on("error", log).waitUntilReady().then(() => report("ready"));

@@ -17,7 +17,7 @@ from collections import Counter
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from daemons import background, until
+from daemons import PATIENCE, background, until
 
 # Jobs offered per second. The workers complete at most 240, so that faults find jobs in the queue.
 RATE = 500
@@ -65,10 +65,10 @@ LIBRARIES = {
 class Load:
     """A context manager for a producer and a worker per address. They add jobs until `limit` are acknowledged."""
 
-    def __init__(self, library, addresses, rate=RATE):
+    def __init__(self, library, addresses, rate=RATE, first=0):
         self.library, self.addresses, self.rate, self.limit = library, addresses, rate, 0
         # The number of the latest job offered, and the time and number of each completion.
-        self.offered, self.completions = -1, []
+        self.offered, self.completions = first - 1, []
         self.acknowledged, self.runs, self.errors = set(), Counter(), 0
         # For each stream entry, the start of the latest request that got it, and the earliest reply to an XACK.
         self.delivered, self.settled = {}, {}
@@ -101,7 +101,7 @@ class Load:
 
     def feed(self):
         """A failed job is not repeated: a job with a new number takes its place."""
-        for number, producer in enumerate(itertools.cycle(self.unanswered)):
+        for number, producer in enumerate(itertools.cycle(self.unanswered), self.offered + 1):
             if self.stopped.wait(1 / self.rate):
                 return
             with self.lock:
@@ -133,6 +133,16 @@ class Load:
                             self.settled[entry] = min(float(at), self.settled.get(entry, math.inf))
                         case _:
                             print(line, end="")
+
+    def stop(self):
+        """Stops as an operator would: the producers get their answers, and the workers finish their jobs."""
+        with self.lock:
+            self.limit = 0
+        self.await_condition(lambda: not any(self.unanswered.values()))
+        for process in self.processes:
+            process.terminate()
+        for process in self.processes:
+            process.wait(PATIENCE)
 
     def check_processes(self):
         for process in self.processes:
