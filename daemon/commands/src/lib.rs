@@ -20,6 +20,7 @@ mod addition;
 pub mod blocking;
 pub mod claims;
 pub mod context;
+pub mod copies;
 mod encoding;
 pub mod event_classes;
 mod families;

@@ -21,12 +21,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::check_key;
 use crate::context::Context;
+use crate::copies::Copies;
 use crate::limits::{Limits, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX};
 use crate::op::Op;
-use crate::protocol::{Limit, LimitError, OK, Protocol, Reply, size_of_words};
+use crate::protocol::{Limit, LimitError, OK, Protocol, Reply, lowercase, size_of_words};
 use crate::pubsub::{Publication, Topic, TopicKind};
 use crate::stateless;
-use crate::table::{Alone, Command, Kind, Local, unsupported};
+use crate::table::{Alone, Command, Kind, Local, PubSub, unsupported};
 pub use crate::view::Supply;
 use crate::view::{Effects, Listing, View};
 pub use allowance::Allowance;
@@ -42,6 +43,15 @@ const BULK_BATCH_BYTES_MAX: usize = 32 << 20;
 
 const fn batch_bytes(limits: &Limits) -> usize {
     if limits.policy().runs_long_scripts { BULK_BATCH_BYTES_MAX } else { BATCH_BYTES_MAX }
+}
+
+/// The kind of channel whose subscribers this subcommand of `PUBSUB` counts, if any.
+fn counted_kind(subcommand: &[u8]) -> Option<TopicKind> {
+    match &*lowercase(subcommand) {
+        b"numsub" => Some(TopicKind::Channel),
+        b"shardnumsub" => Some(TopicKind::Shard),
+        _ => None,
+    }
 }
 
 /// The SHA-1 hash that identifies a script. It is displayed in lowercase hexadecimal.
@@ -123,6 +133,10 @@ impl Call {
         effects.missed().keys().all(|key| view.has(key) || self.may_use(key))
             && effects.missed_listings().all(|it| self.scope.may_read && it.prefixes == self.scope.user.1)
             && effects.publications.iter().all(|it| self.scope.writes() && may_publish(it))
+            && effects
+                .asked
+                .iter()
+                .all(|channel| self.scope.may_read && self.scope.check_channel(channel).is_ok())
             && effects.written_keys().all(|key| self.scope.writes() && self.may_use(key))
     }
 
@@ -162,6 +176,9 @@ pub struct Scope {
     pub quota: Quota,
     #[serde(skip)]
     guesser: Guesser,
+    /// Set from the batch.
+    #[serde(skip)]
+    copies: Copies,
     /// The error that has stopped the script.
     #[serde(skip)]
     refusal: Option<LimitError>,
@@ -208,6 +225,8 @@ pub struct Batch {
     /// Independent sequences of calls, each with the initial state of its keys. A call sees the writes of the earlier
     /// calls in its sequence.
     sequences: Vec<(View, Vec<Call>)>,
+    /// What `WAIT` and `WAITAOF` report.
+    pub copies: Copies,
     bytes: usize,
     #[serde(skip)]
     allowance: Option<Allowance>,
@@ -281,6 +300,7 @@ impl Batch {
                     call.scope.guesser.allow_for(view.read_bytes() + size_of_words(&call.arguments));
                 }
                 call.scope.view = view;
+                call.scope.copies = self.copies;
                 match (bytes < bytes_max).then_some(call).and_then(&mut run) {
                     Some(Ok(mut outcome)) => {
                         bytes += outcome.reply.as_ref().map_or(0, Bytes::len) + outcome.effects.bytes();
@@ -309,6 +329,7 @@ impl Scope {
             guessing: Guessing::default(),
             quota: Quota::default(),
             guesser: Guesser::default(),
+            copies: Copies::default(),
             refusal: None,
             user: (user.to_owned(), prefixes.to_vec()),
             is_admin: rights.admin,
@@ -386,6 +407,11 @@ impl Scope {
             Kind::Local(local @ (Local::Echo | Local::Ping | Local::Time)) => {
                 return stateless::answer(local, words, self.context.unix_ms);
             }
+            Kind::Local(Local::Wait) => return self.copies.wait(words),
+            Kind::Local(Local::WaitAof) => return self.copies.wait_for_disks(words, self.context.unix_ms),
+            Kind::PubSub(PubSub::Inspect) if let Some(kind) = counted_kind(&words[1]) => {
+                return self.count_subscribers(kind, &words[2..]);
+            }
             _ if command.is_scriptable_in_redis() => {
                 return Err(Limit::Unsupported.error(format!(
                     "ERR This Redis command is not allowed from script: send {} by itself",
@@ -406,6 +432,20 @@ impl Scope {
             )));
         }
         Ok(self.execute(&op, words, supplier))
+    }
+
+    /// `PUBSUB NUMSUB` or `SHARDNUMSUB`.
+    fn count_subscribers(&mut self, kind: TopicKind, names: &[Bytes]) -> Result<Reply, Reply> {
+        if !self.may_read {
+            return Err(Reply::error("NOPERM this user has no permissions to run the 'pubsub' command"));
+        }
+        let mut pairs = Vec::new();
+        for name in names {
+            let channel = Topic::new(kind, name);
+            self.check_channel(&channel)?;
+            pairs.extend([Reply::Bulk(name.clone()), Reply::count(self.view.outbox.subscribers(channel)?)]);
+        }
+        Ok(Reply::Array(pairs))
     }
 
     fn execute(&mut self, op: &Op, words: &[Bytes], supplier: &Supplier) -> Reply {

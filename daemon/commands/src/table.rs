@@ -71,6 +71,8 @@ pub enum Local {
     Cluster,
     /// Describes this table.
     Command,
+    /// Valkey's form of `SLOWLOG`.
+    CommandLog,
     /// Reads or changes settings.
     Config,
     /// Returns its argument.
@@ -81,8 +83,14 @@ pub enum Local {
     Info,
     /// A command that cluster clients send as a routing hint. It has no effect here.
     Hint,
-    /// Asks about latency events.
+    /// Returns the time up to which writes are saved.
+    LastSave,
+    /// Asks about the times of commands.
     Latency,
+    /// Asks about modules.
+    Module,
+    /// Streams the commands of the daemon's clients.
+    Monitor,
     /// Tests the connection.
     Ping,
     /// Reports the replication role.
@@ -97,6 +105,8 @@ pub enum Local {
     Unwatch,
     /// Asks how many replicas have the connection's writes.
     Wait,
+    /// Asks how many disks have them.
+    WaitAof,
 }
 
 /// The commands of [`Kind::Alone`].
@@ -169,6 +179,7 @@ static BASIC_COMMANDS: &[Command] = &[
     local("client", -2, Local::Client),
     local("cluster", -2, Local::Cluster),
     local("command", -1, Local::Command),
+    local("commandlog", -2, Local::CommandLog),
     local("config", -2, Local::Config),
     alone("dbsize", 1, Alone::DbSize),
     command("discard", 1, Kind::Discard),
@@ -185,7 +196,10 @@ static BASIC_COMMANDS: &[Command] = &[
     alone("hello", -1, Alone::Hello),
     local("info", -1, Local::Info),
     alone("keys", 2, Alone::Keys),
+    local("lastsave", 1, Local::LastSave),
     local("latency", -2, Local::Latency),
+    local("module", -2, Local::Module),
+    local("monitor", 1, Local::Monitor),
     command("multi", 1, Kind::Multi),
     local("ping", -1, Local::Ping),
     command("psubscribe", -2, Kind::PubSub(PubSub::Subscribe(Pattern))),
@@ -208,6 +222,7 @@ static BASIC_COMMANDS: &[Command] = &[
     command("unsubscribe", -1, Kind::PubSub(PubSub::Unsubscribe(Channel))),
     local("unwatch", 1, Local::Unwatch),
     local("wait", 3, Local::Wait),
+    local("waitaof", 4, Local::WaitAof),
     command("watch", -2, Kind::Watch),
 ];
 
@@ -217,21 +232,16 @@ const MODULES: &str = "modules";
 /// Features of Redis that are missing, and their commands. A name that ends with a dot is a prefix.
 const UNSUPPORTED: &[(&str, &str)] = &[
     (
-        "geospatial indexes",
-        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
-         geosearchstore",
-    ),
-    (
         FIELD_EXPIRY,
         "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl",
     ),
-    (MODULES, "module bf. cf. cms. ft. graph. json. tdigest. topk. ts."),
+    (MODULES, "bf. cf. cms. ft. graph. json. tdigest. topk. ts."),
     ("functions", "fcall fcall_ro"),
     ("LCS", "lcs"),
 ];
 
 /// Redis's administrative commands, by what replaces them.
-const REPLACED: [(&str, &str); 7] = [
+const REPLACED: [(&str, &str); 6] = [
     ("this is the Redis port; use the one that `resp_sentinel` sets, normally 26379", "sentinel"),
     (
         "a database is part of its keys' stored names; use MOVE, or point the clients to the other database",
@@ -241,20 +251,16 @@ const REPLACED: [(&str, &str); 7] = [
         "Redis's serialization is not supported; use COPY, or `haystackctl import`, `export`, `dump` and `load`",
         "dump migrate restore",
     ),
-    ("use `haystackctl backup`", "bgrewriteaof bgsave lastsave psync save sync"),
+    ("use `haystackctl backup`", "bgrewriteaof bgsave psync save sync"),
     ("use `systemctl stop haystackd`", "shutdown"),
     (
         "the cluster manages its replicas; see `haystackctl status`. To copy a Redis, use `haystackctl import`",
         "failover replicaof slaveof",
     ),
-    (
-        "use `haystackctl watch` for changes of keys, and `haystackctl top` or SLOWLOG for commands",
-        "commandlog monitor",
-    ),
 ];
 
 /// Those of the [`REPLACED`] commands that only ask about the server.
-const REPLACED_QUESTIONS: &str = "commandlog lastsave sentinel";
+const REPLACED_QUESTIONS: &str = "sentinel";
 
 /// The names of all commands, in lowercase and in alphabetical order.
 pub fn command_names() -> impl Iterator<Item = &'static str> {
@@ -357,6 +363,8 @@ impl Command {
                     | Local::Config
                     | Local::Function
                     | Local::Latency
+                    | Local::Module
+                    | Local::Monitor
                     | Local::Role
                     | Local::Unwatch
             ),
@@ -427,6 +435,7 @@ impl Command {
             Kind::Alone(Alone::Flush) => &["write"],
             Kind::Eval { is_read_only: true, .. } => &["readonly", "noscript", "movablekeys"],
             Kind::Eval { .. } => &["noscript", "movablekeys"],
+            Kind::Local(Local::Monitor) => &["admin", "noscript"],
             _ => &[],
         }
     }

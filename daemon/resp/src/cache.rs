@@ -26,6 +26,10 @@ impl<K: Clone + Ord, V> Cache<K, V> {
         self.entries.get(key)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

@@ -12,6 +12,7 @@ pub(crate) mod failover;
 pub(crate) mod gateway;
 pub(crate) mod login;
 mod memory;
+mod monitor;
 mod pipeline;
 pub(crate) mod pool;
 mod pubsub;

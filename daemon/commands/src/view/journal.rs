@@ -1,12 +1,14 @@
 //! Lends part of a view to a script interpreter, and takes the script's effects back.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use haystack_wire::database::Database;
 use serde::{Deserialize, Serialize};
 
 use super::{Cell, Listing, Misses, Needs, View, Write, costs};
 use crate::limits::Limits;
-use crate::pubsub::Publication;
+use crate::pubsub::{Publication, Topic};
 
 /// In the bulk lane, a script that has missed more keys always runs again. So many guesses are rarely all right, and
 /// carrying their effects to the gateway would take about as long as the next run.
@@ -18,6 +20,8 @@ pub struct Effects {
     writes: Vec<(Bytes, Write)>,
     misses: Misses,
     pub(crate) publications: Vec<(Database, Publication)>,
+    /// The channels whose subscribers it has counted.
+    pub(crate) asked: BTreeSet<Topic>,
     lacks_token: bool,
     is_exhausted: bool,
 }
@@ -25,7 +29,13 @@ pub struct Effects {
 impl Effects {
     pub(crate) fn bytes(&self) -> usize {
         let publications = self.publications.iter().map(|(_, publication)| publication.bytes());
-        self.writes.iter().map(|(key, write)| key.len() + write.bytes()).chain(publications).sum()
+        let asked = self.asked.iter().map(Topic::weight);
+        self.writes
+            .iter()
+            .map(|(key, write)| key.len() + write.bytes())
+            .chain(publications)
+            .chain(asked)
+            .sum()
     }
 
     /// The keys that the script changed, including duplicates.
@@ -84,6 +94,7 @@ impl View {
             writes: self.journal.replace(Vec::new()).unwrap_or_default(),
             misses: std::mem::take(&mut self.misses),
             publications: std::mem::take(&mut self.outbox.publications),
+            asked: std::mem::take(&mut self.outbox.asked),
             lacks_token: self.lacks_token,
             is_exhausted: self.is_exhausted(),
         }
@@ -92,7 +103,7 @@ impl View {
     /// Repeats a script's effects in the view that it borrowed from.
     pub fn replay(
         &mut self,
-        Effects { writes, mut misses, publications, lacks_token, is_exhausted }: Effects,
+        Effects { writes, mut misses, publications, asked, lacks_token, is_exhausted }: Effects,
     ) {
         self.lacks_token |= lacks_token;
         self.misses.has_interrupted |= misses.has_interrupted;
@@ -118,6 +129,8 @@ impl View {
         publications
             .into_iter()
             .for_each(|(database, publication)| self.add_publication(database, publication));
+        self.meter.hold(asked.iter().map(Topic::weight).sum());
+        self.outbox.asked.extend(asked);
         self.end_command();
         if is_exhausted {
             self.work += self.limits.work() + 1;

@@ -1,6 +1,6 @@
 //! The messages that a view's commands have published. They are posted with the view's commit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
@@ -8,12 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use super::View;
 use crate::event_classes::{Event, EventClasses, GENERIC, NEW};
-use crate::protocol::Reply;
+use crate::protocol::{Limit, Reply};
 use crate::pubsub::{Message, Publication, Topic, is_notified};
 
 /// How often a job repeats its evaluation for the sake of exact counts. Only a script that chooses its channels by
 /// earlier counts needs more than one repetition.
 const RECOUNTS_MAX: u8 = 4;
+/// The most channels whose subscribers one script may count.
+const ASKED_MAX: usize = 1024;
 
 /// Collects what a view's commands publish.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -23,6 +25,10 @@ pub struct Outbox {
     /// The numbers of receivers that are known. Any other channel is guessed to have none.
     receivers: BTreeMap<Topic, u64>,
     recounts: u8,
+    /// The same for `PUBSUB NUMSUB`, which does not count patterns.
+    subscribers: BTreeMap<Topic, u64>,
+    /// The channels whose subscribers scripts have counted.
+    pub(super) asked: BTreeSet<Topic>,
     /// The messages and notifications, in the order of their commands.
     pub publications: Vec<(Database, Publication)>,
     /// While notifications are on, the keys that the running command has changed but not reported, each with whether
@@ -33,7 +39,37 @@ pub struct Outbox {
 impl Outbox {
     /// An empty outbox with the same settings and counts.
     pub fn emptied(&self) -> Self {
-        Self { classes: self.classes, receivers: self.receivers.clone(), ..Self::default() }
+        Self {
+            classes: self.classes,
+            receivers: self.receivers.clone(),
+            subscribers: self.subscribers.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// The number of a channel's subscribers, or a guess that [`Self::count_subscribers`] corrects.
+    pub(crate) fn subscribers(&mut self, channel: Topic) -> Result<u64, Reply> {
+        if self.asked.len() >= ASKED_MAX && !self.asked.contains(&channel) {
+            return Err(Limit::Keys.final_error(format!(
+                "ERR a script may count the subscribers of {ASKED_MAX} channels; split it"
+            )));
+        }
+        let count = self.subscribers.get(&channel).copied().unwrap_or(0);
+        self.asked.insert(channel);
+        Ok(count)
+    }
+
+    /// Learns the numbers of subscribers that an evaluation has guessed, and returns whether it must be repeated.
+    pub fn count_subscribers(&mut self, evaluated: &Self, mut count: impl FnMut(&Topic) -> u64) -> bool {
+        let known = self.subscribers.len();
+        for channel in &evaluated.asked {
+            if !self.subscribers.contains_key(channel)
+                && let subscribers @ 1.. = count(channel)
+            {
+                self.subscribers.insert(channel.clone(), subscribers);
+            }
+        }
+        self.subscribers.len() > known
     }
 
     /// Learns the counts that an evaluation has guessed, and returns whether the evaluation must be repeated.

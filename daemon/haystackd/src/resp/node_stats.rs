@@ -1,4 +1,4 @@
-//! Measures the node's replicas for `INFO`, and the Redis port for the node's status.
+//! Measures the node's replicas and the process for `INFO`, and the Redis port for the node's status.
 
 use std::time::Duration;
 
@@ -9,6 +9,19 @@ use haystack_wire::ids::GroupId;
 use haystack_wire::sorted::SortedMap;
 
 const PERIOD: Duration = Duration::from_millis(250);
+/// Rates are averages over at least this time.
+const RATE_PERIOD: Duration = Duration::from_secs(1);
+/// The unit of the times in `/proc`, which is the same on all supported architectures.
+const TICK_MS: u64 = 10;
+
+/// The time that the process has run in user mode and in the kernel.
+fn processor_times() -> Option<[Duration; 2]> {
+    let text = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // They are the 12th and 13th field after the program's name, which may contain spaces.
+    let mut fields = text.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let mut next = || Some(Duration::from_millis(TICK_MS * fields.next()?.parse::<u64>().ok()?));
+    Some([next()?, next()?])
+}
 
 #[derive(Default)]
 pub(super) struct Sampler {
@@ -17,6 +30,11 @@ pub(super) struct Sampler {
     freed: SortedMap<GroupId, [u64; 2]>,
     freed_total: [u64; 2],
     meter: LoadMeter,
+    /// When the traffic and the processor times were last read, and the traffic until then.
+    read_at: Option<Instant>,
+    traffic: [u64; 2],
+    traffic_per_s: [u64; 2],
+    processor_times: Option<[Duration; 2]>,
 }
 
 impl Sampler {
@@ -42,6 +60,27 @@ impl Sampler {
         let commands_per_s = load.commands_per_minute.div_ceil(60);
         let [expired_keys, evicted_keys] = self.freed_total;
         let used_bytes = node.used_bytes_by_database();
-        pool.set_node_stats(NodeStats { used_bytes, expired_keys, evicted_keys, commands_per_s });
+        self.measure_process(now, pool);
+        pool.set_node_stats(NodeStats {
+            used_bytes,
+            expired_keys,
+            evicted_keys,
+            commands_per_s,
+            traffic_per_s: self.traffic_per_s,
+            process_id: Some(std::process::id()),
+            processor_times: self.processor_times,
+        });
+    }
+
+    fn measure_process(&mut self, now: Instant, pool: &Pool) {
+        let elapsed = self.read_at.map_or(RATE_PERIOD, |at| now.saturating_since(at));
+        if elapsed < RATE_PERIOD {
+            return;
+        }
+        self.read_at = Some(now);
+        let before = std::mem::replace(&mut self.traffic, pool.traffic());
+        let rate = |at: usize| self.traffic[at].saturating_sub(before[at]) as f64 / elapsed.as_secs_f64();
+        self.traffic_per_s = [0, 1].map(|at| rate(at) as u64);
+        self.processor_times = processor_times();
     }
 }

@@ -173,7 +173,11 @@ impl Observer {
                 .filter_map(peer)
                 .collect(),
             primary: node.members().find(|it| Some(it.node) == primary).and_then(|it| endpoint(it, RESP_TAG)),
-            daemons: Daemons { servers: endpoints(servers, RESP_TAG, &serving), sentinels },
+            daemons: Daemons {
+                servers: endpoints(servers, RESP_TAG, &serving),
+                sentinels,
+                boots: node.members().map(|it| (it.node, it.boot)).collect(),
+            },
             live,
         }
     }

@@ -48,7 +48,7 @@ pub(super) struct Profile {
     pub(super) queued: Option<usize>,
     /// The numbers of subscribed channels, patterns and shard channels.
     pub(super) subscriptions: [usize; 3],
-    /// The flags for the connection's tracking and `CLIENT NO-TOUCH`.
+    /// The flags for the connection's tracking, `CLIENT NO-TOUCH` and `MONITOR`.
     pub(super) modes: String,
     /// With tracking, the ID of the connection that gets the invalidations, or 0 for this one.
     pub(super) redirect: Option<u64>,

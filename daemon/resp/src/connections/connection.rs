@@ -18,6 +18,7 @@ use super::config::Port;
 use super::failover::Listener;
 use super::login::{Login, Logins};
 use super::memory::{Intake, Memory};
+use super::monitor::{Transcript, check_monitor};
 use super::pipeline::{Arrival, Flights, Input, KEPT_BYTES, Life, Output, Request, Run, Stage};
 use super::pubsub::Subscriber;
 use super::resends::{Trace, UncertainWrites};
@@ -49,6 +50,8 @@ pub(super) struct Connection {
     /// On the Sentinel port, the subscriptions to its events.
     pub(super) listener: Option<Box<Listener>>,
     pub(super) running: Running,
+    /// What monitors will be shown of the running transaction.
+    pub(super) transcript: Option<Transcript>,
     pub(super) arrival: Arrival,
     pub(super) trace: Trace,
     pub(super) knowledge: Knowledge,
@@ -94,6 +97,7 @@ impl Connection {
             cache: ClientCache::default(),
             listener: None,
             running: Running::new(Arc::clone(&shared.pool.commands[shared.index])),
+            transcript: None,
             arrival: Arrival::default(),
             trace: Trace::default(),
             knowledge: Knowledge::new(shared.pool.primaries.read().generation),
@@ -238,6 +242,7 @@ impl Connection {
         self.input.held = None;
         self.login = Login::default();
         self.run.clear();
+        self.session.monitor = None;
         self.session.end_transaction();
     }
 
@@ -372,9 +377,11 @@ impl Connection {
             || self.is_finished()
     }
 
-    /// Closes the connection if its user has changed, and may not have all its subscriptions.
+    /// Closes the connection if its user has changed, and may not have all its subscriptions or be a monitor.
     pub(super) fn check_subscriptions(&mut self) {
-        if let Some(Err(error)) = self.session.user.as_ref().map(|user| self.subscriber.check_user(user)) {
+        let Some(user) = &self.session.user else { return };
+        let as_monitor = if self.session.monitor.is_some() { check_monitor(user) } else { Ok(()) };
+        if let Err(error) = as_monitor.and_then(|()| self.subscriber.check_user(user)) {
             self.close(Some(error));
         }
     }
@@ -404,6 +411,7 @@ impl Connection {
         profile.queued = self.session.multi().map(|multi| multi.queued.len());
         profile.redirect = self.cache.redirect();
         profile.modes.clear();
+        profile.modes.extend(self.session.monitor.is_some().then_some('O'));
         profile.modes.extend(self.cache.flags());
         profile.modes.extend(self.session.is_no_touch.then_some('T'));
     }

@@ -9,6 +9,7 @@ mod large;
 mod level;
 mod local;
 mod messages;
+mod monitoring;
 mod moves;
 mod resends;
 mod running;
@@ -26,7 +27,7 @@ use haystack_commands::op::Op;
 use haystack_commands::protocol::{OK, Parsed, Reply, size_of_words};
 use haystack_commands::table::{Alone, Command, Kind, Local};
 
-use super::admin::{needs_census, set_policy, sets_only, survey_for};
+use super::admin::{as_slow_log, needs_census, set_policy, sets_only, survey_for};
 use super::connection::{Awaited, Connection};
 use super::pipeline::Request;
 use super::scripts::{Loads, is_flush};
@@ -89,6 +90,10 @@ impl Connection {
                     Some(task) => self.run_task(shared, task, None),
                     None => return Ok(Some(OK)),
                 }
+            }
+            Kind::Local(Local::CommandLog) => {
+                let mut words = as_slow_log(words)?;
+                return self.run_other(shared, Command::of(&words)?, &mut words, position);
             }
             Kind::Local(local) if let Some(command) = survey_for(&self.session, shared, local, words)? => {
                 shared.surveys.join(shared.now, self.id, &command);
@@ -178,6 +183,7 @@ impl Connection {
             match (self.following_step(shared, &request), request) {
                 (Some((command, step)), Request { parsed: Ok(Parsed::Request(words)), .. }) => {
                     self.run.push(step, size_of_words(&words));
+                    self.show_command(shared, command, &words);
                     self.running.push(command, words);
                 }
                 (_, request) => return self.input.held = Some(request),

@@ -466,7 +466,9 @@ impl Gateway {
     /// The next scripts to run. Take them only when an interpreter is free.
     pub fn poll_scripts(&mut self) -> Option<(BatchId, Batch)> {
         let Shared { executor, backend, pool, unix_ms, .. } = &mut self.shared;
-        executor.poll_scripts(backend, &pool.memory, *unix_ms)
+        let (id, mut batch) = executor.poll_scripts(backend, &pool.memory, *unix_ms)?;
+        batch.copies = self.shared.copies();
+        Some((id, batch))
     }
 
     /// Whether a job still waits for this batch. If not, nothing covers the batch's [allowance](Batch::allowance).

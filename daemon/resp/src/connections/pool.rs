@@ -8,6 +8,7 @@ mod load;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::Limit;
@@ -24,9 +25,10 @@ use super::cluster::Primaries;
 use super::config::{Capacity, ConnectionLimit};
 use super::failover::Names;
 use super::login::{Attempt, Verdict, Verifier};
+use super::monitor::Monitors;
 use super::resends::{Marks, Overdue};
 use super::scripts::Scripts;
-use super::statistics::{CommandStats, Latencies, Latency, Recent, SlowLog, Stats};
+use super::statistics::{CommandStats, LATENCY_BUCKETS, Latencies, Latency, Recent, SlowLog, Stats};
 use crate::execution::audience::SharedAudience;
 use crate::execution::backend::{ConnectionId, Tickets};
 use crate::execution::cursors::Cursors;
@@ -55,6 +57,7 @@ pub struct Pool {
     pub(super) sentinel_names: Locked<Names>,
     pub(super) verifier: Locked<Verifier>,
     pub(super) clients: Registry,
+    pub(super) monitors: Arc<Monitors>,
     /// What is added to a connection's ID to give the one that clients see.
     pub(super) id_base: u64,
     /// The IDs of the gateways' native clients.
@@ -93,6 +96,12 @@ pub struct NodeStats {
     pub evicted_keys: u64,
     /// The recent rate of Redis commands.
     pub commands_per_s: u64,
+    /// The recent rates of [traffic](Pool::traffic), in bytes per second.
+    pub traffic_per_s: [u64; 2],
+    /// The process's ID, if it is known.
+    pub process_id: Option<u32>,
+    /// The time that the process has run in user mode and in the kernel, if it is known.
+    pub processor_times: Option<[Duration; 2]>,
 }
 
 /// The counters of `INFO` at the last `CONFIG RESETSTAT`.
@@ -100,6 +109,7 @@ pub struct NodeStats {
 pub(super) struct Baseline {
     pub(super) counters: BTreeMap<&'static str, u64>,
     pub(super) commands: Vec<[u64; 4]>,
+    pub(super) histograms: Vec<[u64; LATENCY_BUCKETS]>,
 }
 
 #[derive(Default)]
@@ -117,6 +127,12 @@ impl Pool {
             .read()
             .iter()
             .fold(Stats { bulk_bytes, bulk_waiting, password_hashes, ..Stats::default() }, Stats::plus)
+    }
+
+    /// The bytes that all connections have received, and those that they have sent.
+    pub fn traffic(&self) -> [u64; 2] {
+        let stats = self.stats();
+        [stats.input_bytes, stats.output_bytes]
     }
 
     /// The times of all commands since the start.

@@ -33,7 +33,7 @@ pub(super) struct Scripts {
 fn hashes<'a>(command: &Command, words: &'a [Bytes]) -> &'a [Bytes] {
     match command.kind {
         Kind::Eval { by_hash: true, .. } => &words[1..2],
-        Kind::Alone(Alone::Script) if words[1].eq_ignore_ascii_case(b"exists") => &words[2..],
+        Kind::Alone(Alone::Script) if matches!(&*lowercase(&words[1]), b"exists" | b"show") => &words[2..],
         _ => &[],
     }
 }
@@ -93,11 +93,18 @@ impl Scripts {
                 let found = hashes.iter().enumerate().map(|(item, digits)| loads.find(self, digits, item));
                 Ok(Step::Reply(Reply::Array(found.map(|script| Reply::count(script.is_some())).collect())))
             }
+            (b"show", [digits]) => {
+                // All users share the scripts, and a source may contain data.
+                let user = session.user()?;
+                user.check_right(user.reads_all(), "script|show")?;
+                let (_, source) = loads.find(self, digits, 0).ok_or_else(no_script)?;
+                Ok(Step::Reply(Reply::Bulk(source)))
+            }
             (b"kill", []) => Err(Reply::error("NOTBUSY No scripts in execution right now.")),
-            (name @ (b"load" | b"exists" | b"kill"), _) => {
+            (name @ (b"load" | b"exists" | b"kill" | b"show"), _) => {
                 Err(wrong_arity(&format!("script|{}", echoed(name))))
             }
-            _ => Err(unknown_subcommand(words, "EXISTS, FLUSH or LOAD")),
+            _ => Err(unknown_subcommand(words, "EXISTS, FLUSH, LOAD or SHOW")),
         }
     }
 
@@ -173,6 +180,10 @@ impl Scripts {
         }
     }
 
+    pub(super) fn cached(&self) -> usize {
+        self.sources.read().len()
+    }
+
     /// Shrinks the cache, and returns its memory.
     pub(super) fn trim(&self, capacity: usize) -> usize {
         self.sources.write().trim(capacity)
@@ -227,8 +238,8 @@ impl Loads {
             }
             if let Reply::Array(exists) = &mut replies[step] {
                 exists[item] = Reply::Integer(0);
-            } else if replies[step] == replies[loading_step] {
-                // EVALSHA has failed in the same way as the load, so the script had no effect.
+            } else if replies[step] == replies[loading_step] || matches!(replies[step], Reply::Bulk(_)) {
+                // EVALSHA has failed in the same way as the load, so the script had no effect. SHOW has its source.
                 replies[step] = no_script();
             }
         }

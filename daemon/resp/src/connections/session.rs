@@ -19,6 +19,7 @@ use haystack_wire::message::actions::Action;
 pub(super) use self::parsing::{check_op, defer, deferrable, parse_step};
 use super::clients::{Client, Effects, Library, User};
 use super::config::Port;
+use super::monitor::Monitor;
 use crate::execution::backend::Failure;
 use crate::execution::unit::Watch;
 
@@ -34,6 +35,8 @@ pub(super) struct Session {
     pub(super) database: Database,
     /// Set by `CLIENT NO-TOUCH`.
     pub(super) is_no_touch: bool,
+    /// Set by `MONITOR`.
+    pub(super) monitor: Option<Monitor>,
     pub(super) name: String,
     /// The name and version of the client's library.
     pub(super) library_info: [String; 2],
@@ -110,6 +113,7 @@ impl Session {
             protocol: Protocol::default(),
             database: Database::default(),
             is_no_touch: false,
+            monitor: None,
             name: String::new(),
             library_info: Default::default(),
             library: Library::named(""),

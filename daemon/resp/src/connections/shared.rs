@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use haystack_commands::context::Context;
+use haystack_commands::copies::Copies;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::level::Level;
@@ -82,6 +83,10 @@ impl Shared {
 
     pub(super) fn topology(&self) -> Option<Topology<'_>> {
         self.cluster.topology(&self.backend)
+    }
+
+    pub(super) fn copies(&self) -> Copies {
+        Copies::of(self.backend.client.map(), self.config.is_durable)
     }
 
     /// What to add to an error about a limit that a higher feature level would raise.

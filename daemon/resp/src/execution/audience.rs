@@ -113,6 +113,12 @@ impl Audience {
         local + self.remote.receivers(channel, &mut self.budget)
     }
 
+    /// A channel's subscribers in the whole cluster, without those of patterns.
+    pub(super) fn subscribers(&mut self, channel: &Topic) -> u64 {
+        self.is_remote_used = true;
+        self.shared.local.read().subscriptions.count(channel) + self.remote.count(channel)
+    }
+
     /// Records that a post was committed at `index`, before its publishers are answered.
     pub(super) fn acknowledge_post(
         &mut self,

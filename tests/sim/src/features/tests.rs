@@ -36,8 +36,8 @@ const EXCLUDED: &[(&str, &str)] = &[
         "they direct `haystackctl`, which the simulator does not run",
     ),
     (
-        "appendfsync appendonly databases hll-sparse-max-bytes latency-monitor-threshold latency-tracking maxclients \
-         maxmemory proto-max-bulk-len save timeout",
+        "appendfsync appendonly cluster-enabled databases hll-sparse-max-bytes latency-monitor-threshold \
+         latency-tracking maxclients maxmemory port proto-max-bulk-len save timeout",
         "CONFIG SET accepts only their present value",
     ),
     (

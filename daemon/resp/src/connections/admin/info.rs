@@ -1,4 +1,6 @@
-//! The `INFO` and `ROLE` commands (docs/reference/redis.md#monitoring).
+//! The `INFO`, `LASTSAVE` and `ROLE` commands (docs/reference/redis.md#monitoring).
+//!
+//! A field of Redis for which the daemon has no true value is omitted.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,6 +14,7 @@ use haystack_wire::level::Feature;
 use haystack_wire::message::census::KeyCounts;
 use haystack_wire::slot::SLOTS;
 
+use super::latency::buckets;
 use super::policy::policy_name;
 use crate::connections::config::{Port, REDIS_VERSION};
 use crate::connections::session::Session;
@@ -38,13 +41,15 @@ enum Audience {
 
 type Section = (&'static str, Audience, fn(&Session, &Shared) -> String);
 
-const SECTIONS: [Section; 10] = [
+const SECTIONS: [Section; 12] = [
     ("Server", Audience::Everyone, server),
     ("Clients", Audience::Everyone, clients),
     ("Memory", Audience::Everyone, memory),
     ("Persistence", Audience::Everyone, persistence),
     ("Stats", Audience::Everyone, stats),
     ("Replication", Audience::Everyone, replication),
+    ("CPU", Audience::ReadersOfAll, processor),
+    ("Modules", Audience::Everyone, |_, _| String::new()),
     ("Commandstats", Audience::ReadersOfAll, command_stats),
     ("Errorstats", Audience::ReadersOfAll, error_stats),
     ("Cluster", Audience::Everyone, cluster),
@@ -71,18 +76,23 @@ fn human(bytes: u64) -> String {
 
 fn server(session: &Session, shared: &Shared) -> String {
     let uptime = shared.now.saturating_since(shared.process.started).as_secs();
-    fields! {
+    let mut text = fields! {
         redis_version: REDIS_VERSION,
         server_name: "stormy-haystack",
         haystack_version: env!("CARGO_PKG_VERSION"),
         redis_mode: session.mode(),
+        server_mode: session.mode(),
         os: "Linux",
         arch_bits: usize::BITS,
+        multiplexing_api: "epoll",
         tcp_port: session.client.addresses.0.port(),
         server_time_usec: shared.unix_ms * 1000,
         uptime_in_seconds: uptime,
         uptime_in_days: uptime / (24 * 3600),
-    }
+    };
+    text.extend(shared.pool.node.read().process_id.map(|id| fields! { process_id: id }));
+    text.extend(shared.backend.node.map(|node| fields! { run_id: shared.sentinel.server_run_id(node) }));
+    text
 }
 
 fn clients(_: &Session, shared: &Shared) -> String {
@@ -106,6 +116,7 @@ fn memory(session: &Session, shared: &Shared) -> String {
     let resident = shared.process.resident_bytes;
     let limit = shared.config.memory_limit;
     let ceiling = shared.pool.memory().effective_ceiling();
+    // There is no `mem_fragmentation_ratio`: resident memory includes logs, buffers and other caches.
     let mut text = fields! {
         used_memory: used,
         used_memory_human: human(used),
@@ -116,31 +127,42 @@ fn memory(session: &Session, shared: &Shared) -> String {
         used_memory_peak_perc: format!("{:.2}%", 100.0 * used as f64 / peak as f64),
         total_system_memory: ceiling,
         total_system_memory_human: human(ceiling),
-        // Resident memory includes logs, buffers and other caches, so its ratio to `used_memory` is no fragmentation.
-        mem_fragmentation_ratio: "1.00",
+        number_of_functions: 0,
+        number_of_libraries: 0,
         maxmemory: limit,
         maxmemory_human: human(limit),
         maxmemory_policy: policy_name(session, &shared.pool),
     };
     if session.reads_all() {
-        text += &fields! { used_memory_dataset: used };
+        text += &fields! {
+            used_memory_dataset: used,
+            mem_clients_normal: daemon_stats(shared).buffered_bytes,
+            number_of_cached_scripts: shared.scripts.cached(),
+        };
     }
     text
 }
 
-fn persistence(session: &Session, shared: &Shared) -> String {
+/// The Unix time up to which acknowledged writes are saved.
+pub(crate) fn last_save(shared: &Shared) -> u64 {
     // Redis reports its start until it has saved.
     let unsaved_for = if shared.config.is_durable {
         0
     } else {
         shared.now.saturating_since(shared.process.started).as_secs()
     };
+    (shared.unix_ms / 1000).saturating_sub(unsaved_for)
+}
+
+fn persistence(session: &Session, shared: &Shared) -> String {
     let mut text = fields! {
         loading: 0,
-        rdb_last_save_time: (shared.unix_ms / 1000).saturating_sub(unsaved_for),
+        async_loading: 0,
+        rdb_last_save_time: last_save(shared),
         rdb_bgsave_in_progress: 0,
         aof_enabled: u8::from(shared.config.is_durable),
         aof_rewrite_in_progress: 0,
+        aof_rewrite_scheduled: 0,
     };
     if session.reads_all() {
         // A durable cluster saves each write before acknowledging it, and any other cluster never does.
@@ -152,9 +174,16 @@ fn persistence(session: &Session, shared: &Shared) -> String {
     text
 }
 
-fn topics(shared: &Shared) -> String {
+/// The gauges of the Stats section that reveal what other users do.
+fn activity(shared: &Shared) -> String {
+    let [input, output] =
+        shared.pool.node.read().traffic_per_s.map(|bytes| format!("{:.2}", bytes as f64 / 1024.0));
+    let tracked_keys = daemon_stats(shared).tracked_keys;
     let topics = &shared.backend.audience.local().read().subscriptions;
     fields! {
+        instantaneous_input_kbps: input,
+        instantaneous_output_kbps: output,
+        tracking_total_items: tracked_keys,
         pubsub_channels: topics.len_of(TopicKind::Channel),
         pubsub_patterns: topics.len_of(TopicKind::Pattern),
         pubsubshard_channels: topics.len_of(TopicKind::Shard),
@@ -162,7 +191,7 @@ fn topics(shared: &Shared) -> String {
 }
 
 fn stats(session: &Session, shared: &Shared) -> String {
-    let topics = session.reads_all().then(|| topics(shared));
+    let activity = session.reads_all().then(|| activity(shared));
     let rate = fields! { instantaneous_ops_per_sec: shared.pool.node.read().commands_per_s };
     let counters = counters(shared).into_iter().filter(|(_, audience, _)| is_in(session, *audience));
     let baseline = shared.pool.baseline.read();
@@ -171,7 +200,7 @@ fn stats(session: &Session, shared: &Shared) -> String {
     counters
         .map(|(name, _, count)| format!("{name}:{}\r\n", since_reset(name, count)))
         .chain([rate])
-        .chain(topics)
+        .chain(activity)
         .collect()
 }
 
@@ -192,6 +221,12 @@ fn replication(session: &Session, shared: &Shared) -> String {
             master_repl_offset: offset,
         },
     }
+}
+
+fn processor(_: &Session, shared: &Shared) -> String {
+    let Some(times) = shared.pool.node.read().processor_times else { return String::new() };
+    let [user, system] = times.map(|time| format!("{:.6}", time.as_secs_f64()));
+    fields! { used_cpu_sys: system, used_cpu_user: user }
 }
 
 fn command_stats(_: &Session, shared: &Shared) -> String {
@@ -246,6 +281,9 @@ fn daemon_stats(shared: &Shared) -> Stats {
     shared.pool.stats_without(shared.index).plus(&Stats {
         blocked: shared.blocking.count(),
         lookups: shared.executor.counts.lookups,
+        auth_failures: shared.logins.failures(),
+        tracking_clients: shared.tracking.clients() as u64,
+        tracked_keys: shared.tracking.holds() as u64,
         ..shared.stats.own
     })
 }
@@ -268,6 +306,7 @@ fn counters(shared: &Shared) -> Vec<(&'static str, Audience, u64)> {
         ("keyspace_hits", ReadersOfAll, stats.lookups.hits),
         ("keyspace_misses", ReadersOfAll, stats.lookups.misses),
         ("total_error_replies", ReadersOfAll, errors),
+        ("acl_access_denied_auth", ReadersOfAll, stats.auth_failures),
     ]
 }
 
@@ -293,6 +332,7 @@ pub(super) fn reset_info(shared: &Shared) {
     let mut baseline = shared.pool.baseline.write();
     baseline.counters = counters;
     baseline.commands = COMMANDS.iter().map(|it| figures(shared, it)).collect();
+    baseline.histograms = COMMANDS.iter().map(|it| buckets(&shared.pool, it)).collect();
 }
 
 /// On the cluster port of a replica, the address of its primary and their replication offset.

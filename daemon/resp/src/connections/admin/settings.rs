@@ -1,4 +1,4 @@
-//! `CONFIG`, and the command for the latency monitor, which its settings report as turned off.
+//! The `CONFIG` command.
 
 use bytes::Bytes;
 use haystack_commands::context::integer;
@@ -38,15 +38,6 @@ const INERT_SETTINGS: [(&str, i64); 19] = [
     ("zset-max-ziplist-value", 64),
 ];
 
-pub(crate) fn latency(words: &[Bytes]) -> Result<Reply, Reply> {
-    match &*lowercase(&words[1]) {
-        b"latest" | b"history" => Ok(Reply::Array(Vec::new())),
-        b"histogram" => Ok(Reply::Map(Vec::new())),
-        b"reset" => Ok(Reply::Integer(0)),
-        _ => Err(unknown_subcommand(words, "HISTOGRAM, HISTORY, LATEST or RESET; see the daemon's metrics")),
-    }
-}
-
 fn unchangeable(name: &[u8]) -> Reply {
     Limit::Subcommand.error(if name == b"maxmemory-policy" {
         "ERR set maxmemory-policy in a CONFIG SET of its own, outside MULTI"
@@ -73,14 +64,16 @@ fn settings(session: &Session, shared: &Shared) -> Vec<(&'static str, String)> {
     let mut settings = vec![
         ("appendfsync", if config.is_durable { "always" } else { "no" }.to_owned()),
         ("appendonly", if config.is_durable { "yes" } else { "no" }.to_owned()),
+        ("cluster-enabled", if context.is_cluster { "yes" } else { "no" }.to_owned()),
         ("databases", databases.to_string()),
         ("hll-sparse-max-bytes", SPARSE_COUNTER_BYTES_MAX.to_string()),
         ("latency-monitor-threshold", "0".to_owned()),
-        ("latency-tracking", "no".to_owned()),
+        ("latency-tracking", "yes".to_owned()),
         ("maxclients", shared.pool.connection_limit().count.to_string()),
         ("maxmemory", config.memory_limit.to_string()),
         ("maxmemory-policy", policy_name(session, &shared.pool).to_owned()),
         ("notify-keyspace-events", shared.backend.audience.classes().to_string()),
+        ("port", session.client.addresses.0.port().to_string()),
         ("proto-max-bulk-len", shared.memory.requests.bytes.to_string()),
         ("save", String::new()),
         ("timeout", "0".to_owned()),

@@ -3,11 +3,15 @@
 //! A request waits in the connection's [`Inbox`], which all threads share. It therefore reaches a connection that moves
 //! between threads, and precedes whatever the client sends afterwards.
 
+use bytes::Bytes;
 use haystack_commands::protocol::Reply;
 
 use super::confirmation::{Confirmation, Pledge};
 use crate::execution::backend::ConnectionId;
 use crate::execution::tracking::Invalidation;
+
+/// The memory of the lines that wait for a monitor's thread. All monitors share the same lines.
+const SHOWN_BYTES_MAX: usize = 16 << 20;
 
 /// Tells a gateway of the pool that requests are waiting for one of its connections.
 #[derive(Clone, Debug)]
@@ -24,14 +28,18 @@ pub(crate) enum Action {
     Unblock(Reply, Pledge),
     /// Passes on an invalidation, if the connection still has this user.
     Invalidate(Invalidation, String),
+    /// Lines for a monitor, or `None` if further ones were dropped.
+    Show(Option<Bytes>),
 }
 
-/// It holds at most one kill, one unblock, and a [backlog](super::backlog) of invalidations.
+/// It holds at most one kill, one unblock, a [backlog](super::backlog) of invalidations, and a monitor's lines.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     /// Addresses the gateway that has last served the connection. `None` once the connection has ended.
     address: Option<Interrupt>,
     actions: Vec<Action>,
+    /// The memory of the lines among the actions.
+    shown_bytes: usize,
     /// The latest requests of these kinds.
     pub(super) kill: Option<Confirmation>,
     pub(super) unblock: Option<Confirmation>,
@@ -50,9 +58,19 @@ impl Inbox {
         (self.actions.len() == 1).then_some(interrupt)
     }
 
+    /// Adds lines for a monitor, unless its thread is too far behind.
+    pub(crate) fn show(&mut self, frames: &Bytes) -> Option<Interrupt> {
+        if self.shown_bytes > SHOWN_BYTES_MAX {
+            return None;
+        }
+        self.shown_bytes += size_of::<Action>() + frames.len();
+        self.push(Action::Show((self.shown_bytes <= SHOWN_BYTES_MAX).then(|| frames.clone())))
+    }
+
     /// Takes the requests, for the gateway that now serves the connection.
     pub(crate) fn take(&mut self, gateway: usize) -> Vec<Action> {
         self.address.iter_mut().for_each(|address| address.gateway = gateway);
+        self.shown_bytes = 0;
         std::mem::take(&mut self.actions)
     }
 

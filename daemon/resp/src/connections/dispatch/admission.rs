@@ -31,6 +31,7 @@ impl Connection {
             let stats = &shared.pool.commands[shared.index];
             Command::named(&words[0]).inspect(|command| stats.add(command, Figure::Rejected, 1));
         })?;
+        self.check_monitor_mode(command).inspect_err(|_| self.session.abort_transaction())?;
         self.session.client.note_command(command, shared.now);
         if self.session.port == Port::Cluster {
             // Several libraries pass a redirect within a pipeline or a transaction on to the application.
@@ -69,6 +70,7 @@ impl Connection {
             if !self.session.is_in_transaction() && command.kind != Kind::Local(Local::Client) {
                 self.cache.begin_command();
             }
+            self.show_command(shared, command, words);
             self.running.time_from(shared.now);
             self.running.push(command, Vec::new());
             if self.intake.is_some() {

@@ -80,6 +80,7 @@ impl Connection {
                         blocked.unblock(reply, pledge);
                     }
                 }
+                Action::Show(frames) => self.push_lines(stats, frames),
                 Action::Kill(pledge) => {
                     self.kill();
                     self.killed = Some(pledge);

@@ -1,15 +1,16 @@
 //! The commands that the gateway answers by itself, including all those of the Sentinel port.
 
 use bytes::Bytes;
-use haystack_commands::context::integer;
 use haystack_commands::protocol::{
-    Limit, OK, Protocol, Reply, SYNTAX, echoed, lowercase, unknown_subcommand, wrong_arity,
+    OK, Protocol, Reply, SYNTAX, echoed, lowercase, unknown_subcommand, wrong_arity,
 };
 use haystack_commands::stateless;
-use haystack_commands::table::{Alone, COMMANDS, Command, Kind, Local, PubSub, command_names};
+use haystack_commands::table::{Alone, Command, Kind, Local, PubSub};
 use haystack_wire::message::inspection::Control;
 
-use crate::connections::admin::{ThisDaemon, config, info, latency, role, upstream};
+use crate::connections::admin::{
+    ThisDaemon, acl, as_slow_log, command, config, function, info, last_save, latency, module, role, upstream,
+};
 use crate::connections::clients::Library;
 use crate::connections::config::Port;
 use crate::connections::connection::{Awaited, Connection};
@@ -20,41 +21,12 @@ use crate::connections::session::label;
 use crate::connections::shared::Shared;
 use crate::execution::backend::Failure;
 
-fn command(words: &[Bytes]) -> Result<Reply, Reply> {
-    let all = || Reply::Array(COMMANDS.iter().map(Command::describe).collect());
-    let Some(subcommand) = words.get(1) else { return Ok(all()) };
-    Ok(match (&*lowercase(subcommand), &words[2..]) {
-        (b"info", []) => all(),
-        (b"info", names) => Reply::Array(
-            names.iter().map(|name| Command::named(name).map_or(Reply::Nil, Command::describe)).collect(),
-        ),
-        (b"count", []) => Reply::count(COMMANDS.len()),
-        (b"list", []) => Reply::Array(command_names().map(Reply::bulk).collect()),
-        (b"docs", _) => Reply::Map(Vec::new()),
-        (b"getkeys", request @ [_, ..]) => {
-            let command = Command::of(request).map_err(|_| Reply::error("ERR Invalid command specified"))?;
-            let keys: Vec<Reply> = command.keys(request).cloned().map(Reply::Bulk).collect();
-            if keys.is_empty() {
-                return Err(Reply::error("ERR The command has no key arguments"));
-            }
-            Reply::Array(keys)
-        }
-        _ => return Err(unknown_subcommand(words, "COUNT, DOCS, GETKEYS, INFO or LIST")),
-    })
-}
-
 fn is_on(arguments: &[Bytes]) -> Result<bool, Reply> {
     match arguments {
         [mode] if mode.eq_ignore_ascii_case(b"on") => Ok(true),
         [mode] if mode.eq_ignore_ascii_case(b"off") => Ok(false),
         _ => Err(SYNTAX),
     }
-}
-
-/// The number of followers in a majority. At least this many hold each acknowledged write.
-fn followers_in_majority(shared: &Shared) -> i64 {
-    let partitions = shared.backend.client.map().into_iter().flat_map(|map| &map.partitions);
-    partitions.map(|partition| partition.replicas.len() as i64 / 2).min().unwrap_or(0)
 }
 
 impl Connection {
@@ -78,10 +50,7 @@ impl Connection {
                 self.session.database = shared.context(&self.session).parse_database(&words[1])?;
                 Ok(OK)
             }
-            Local::Acl => match (&*lowercase(&words[1]), &self.session.user) {
-                (b"whoami", Some(user)) => Ok(Reply::bulk(user.name.clone())),
-                _ => Err(unknown_subcommand(words, "WHOAMI; manage users with `haystackctl user`")),
-            },
+            Local::Acl => acl(self.session.user()?, shared.logins.users(), words),
             Local::Client => self.client(shared, words),
             Local::Cluster if self.session.port == Port::Standalone => Err(shared.cluster.wrong_port()),
             Local::Cluster => {
@@ -90,15 +59,16 @@ impl Connection {
             }
             Local::Command => command(words),
             Local::Config => config(&self.session, shared, words),
-            Local::Latency => latency(words),
+            Local::CommandLog => self.local(shared, Local::SlowLog, &as_slow_log(words)?),
+            Local::LastSave => Ok(Reply::count(last_save(shared))),
+            Local::Latency => latency(&self.session, &shared.pool, words),
             Local::SlowLog => {
                 let daemon = ThisDaemon::new(shared.now, &mut shared.clients, &shared.pool.slow_log);
                 daemon.slow_log(&mut self.session, words)
             }
-            Local::Function if words[1].eq_ignore_ascii_case(b"flush") => Ok(OK),
-            Local::Function => {
-                Err(Limit::Subcommand.error("ERR stormy-haystack does not support functions; use EVAL"))
-            }
+            Local::Function => function(words),
+            Local::Module => module(words),
+            Local::Monitor => self.start_monitor(shared),
             Local::Hint => Ok(OK),
             Local::Info => Ok(info(&self.session, shared, &words[1..])),
             Local::Role => Ok(role(&self.session, shared)),
@@ -106,10 +76,8 @@ impl Connection {
                 self.session.unwatch();
                 Ok(OK)
             }
-            Local::Wait => match integer(&words[1]).and(integer(&words[2]))? {
-                ..0 => Err(Reply::error("ERR timeout is negative")),
-                _ => Ok(Reply::Integer(followers_in_majority(shared))),
-            },
+            Local::Wait => shared.copies().wait(words),
+            Local::WaitAof => shared.copies().wait_for_disks(words, shared.unix_ms),
         }
     }
 
@@ -225,7 +193,7 @@ impl Connection {
                 b"getname" | b"id" | b"setinfo" | b"setname" => self.client(shared, words),
                 _ => Err(unknown_subcommand(words, "GETNAME, ID, SETINFO or SETNAME")),
             },
-            Ok((Kind::Local(Local::Info), _)) => Ok(shared.sentinel.info()),
+            Ok((Kind::Local(Local::Info), _)) => Ok(shared.sentinel.info(shared.backend.node)),
             Ok((Kind::Local(Local::Role), _)) => Ok(shared.sentinel.role()),
             Ok((Kind::PubSub(verb @ (PubSub::Subscribe(kind) | PubSub::Unsubscribe(kind))), name)) => {
                 listener.listen(protocol, name, kind, verb == PubSub::Subscribe(kind), &words[1..])

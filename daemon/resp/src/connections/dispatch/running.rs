@@ -361,7 +361,10 @@ impl Connection {
             // The refusal of a merged unit may not apply to any one of its commands, so it must not be logged as theirs.
             (Form::Run(2..), Err(Failure::Refused(_))) if self.life.is_abandoned() => {}
             (form, Err(failure)) => self.fail(shared, &form, &failure),
-            (_, Ok(Done::Aborted)) => self.reply(&Reply::NilArray),
+            (_, Ok(Done::Aborted)) => {
+                let reply = self.abort_for_watches();
+                self.reply(&reply);
+            }
             (_, Ok(Done::Watches(watches))) => {
                 let reply = self.session.watch(watches).err().unwrap_or(OK);
                 self.reply(&reply);

@@ -74,7 +74,7 @@ impl Connection {
             return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
         };
         if watches.is_broken {
-            return Ok(Work::Reply(Reply::NilArray));
+            return Ok(Work::Reply(self.abort_for_watches()));
         }
         self.running_bytes = bytes + watches.bytes;
         let defers = self.intake.is_some();

@@ -170,6 +170,7 @@ impl Connection {
     #[inline]
     pub(crate) fn finish_commands(&mut self, shared: &mut Shared) {
         if self.has_unaccounted_commands() {
+            self.show_transaction(shared);
             let Shared { stats, now, unix_ms, .. } = shared;
             stats.account(*now, *unix_ms, &mut self.running, &self.session, self.run.is_empty());
         }

@@ -19,8 +19,9 @@ use haystack_commands::glob;
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{OK, Protocol, Reply, echoed, lowercase, unknown_subcommand, wrong_arity};
 use haystack_commands::pubsub::{Topic, TopicKind};
-use haystack_wire::ids::NodeId;
+use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::message::gateways::Failover;
+use haystack_wire::sorted::SortedMap;
 
 use crate::connections::cluster::run_id;
 use crate::connections::config::REDIS_VERSION;
@@ -52,6 +53,8 @@ pub struct Daemons {
     pub servers: Vec<(Endpoint, bool)>,
     /// The Sentinel ports of the other daemons.
     pub sentinels: Vec<(Endpoint, bool)>,
+    /// The boot number of each daemon, including this one.
+    pub boots: SortedMap<NodeId, Boot>,
 }
 
 #[derive(Debug, Default)]
@@ -142,8 +145,7 @@ impl Endpoint {
     }
 
     /// Predis reads the first fields by position.
-    fn record(&self, name: &str, flags: &str, rest: &[(&str, &dyn Display)]) -> Reply {
-        let id = run_id(self.node);
+    fn record(&self, name: &str, id: &str, flags: &str, rest: &[(&str, &dyn Display)]) -> Reply {
         let first: [(&str, &dyn Display); 5] =
             [("name", &name), ("ip", &self.host), ("port", &self.port), ("runid", &id), ("flags", &flags)];
         let pair = |(field, value): &(&str, &dyn Display)| {
@@ -154,6 +156,12 @@ impl Endpoint {
 }
 
 impl Sentinel {
+    /// The `run_id` of a daemon's Redis port. As in Redis, it changes with each restart, unlike the ID of a durable node.
+    pub(crate) fn server_run_id(&self, node: NodeId) -> String {
+        let boot = self.daemons.boots.get(&node).map_or(0, |boot| boot.0 as u32);
+        format!("{:.32}{boot:08x}", run_id(node))
+    }
+
     pub(crate) fn new(names: Vec<String>, asked: Locked<Names>) -> Self {
         Self { names, asked, ..Self::default() }
     }
@@ -214,7 +222,13 @@ impl Sentinel {
             ("num-other-sentinels", &others),
             ("quorum", &(others.div_ceil(2) + 1)),
         ];
-        Some(self.primary()?.record(name, if is_connected { "master" } else { "master,disconnected" }, &rest))
+        let primary = self.primary()?;
+        Some(primary.record(
+            name,
+            &self.server_run_id(primary.node),
+            if is_connected { "master" } else { "master,disconnected" },
+            &rest,
+        ))
     }
 
     /// Every Redis port reports the role `master`, and Predis fails its reads if a replica does that. Such libraries skip
@@ -230,14 +244,15 @@ impl Sentinel {
                 ("master-host", &primary.host),
                 ("master-port", &primary.port),
             ];
-            it.record(&format!("{}:{}", it.host, it.port), flags, &rest)
+            it.record(&format!("{}:{}", it.host, it.port), &self.server_run_id(it.node), flags, &rest)
         };
         Reply::Array(self.replicas().map(record).collect())
     }
 
     fn other_records(&self) -> Reply {
         let record = |(it, is_up): &(Endpoint, bool)| {
-            it.record(&run_id(it.node), if *is_up { "sentinel" } else { "s_down,sentinel,disconnected" }, &[])
+            let id = run_id(it.node);
+            it.record(&id, &id, if *is_up { "sentinel" } else { "s_down,sentinel,disconnected" }, &[])
         };
         Reply::Array(self.daemons.sentinels.iter().map(record).collect())
     }
@@ -316,12 +331,13 @@ impl Sentinel {
         self.primary_record(name, is_connected).ok_or(Wait::Choice)
     }
 
-    pub(crate) fn info(&self) -> Reply {
+    pub(crate) fn info(&self, me: Option<NodeId>) -> Reply {
+        let id = me.map(|node| format!("run_id:{}\r\n", run_id(node))).unwrap_or_default();
         let names = &self.names;
         let sentinels = self.daemons.sentinels.len() + 1;
         let replicas = self.replicas().count();
         let mut text = format!(
-            "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\n\r\n# Sentinel\r\nsentinel_masters:{}\r\n",
+            "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\n{id}\r\n# Sentinel\r\nsentinel_masters:{}\r\n",
             names.len()
         );
         let state =

@@ -12,7 +12,7 @@ use haystack_commands::protocol::{Limit, LimitError, Reply};
 use haystack_commands::table::{COMMANDS, Command, Kind};
 use haystack_wire::Instant;
 
-use super::latency::{Histograms, add};
+use super::latency::{Histograms, LATENCY_BUCKETS, add, latency_bucket};
 use super::slow_log::abridge;
 
 /// Scripts choose their error codes. Any beyond this number or this length count as `ERR`.
@@ -36,6 +36,8 @@ pub(crate) enum Figure {
 pub(crate) struct CommandStats {
     /// By [`Command::index`] and [`Figure`].
     commands: Box<[[AtomicU64; 4]]>,
+    /// The calls by [`Command::index`] and by the bucket of their time.
+    buckets: Box<[[AtomicU64; LATENCY_BUCKETS]]>,
     pub(crate) latencies: Histograms,
     /// Unlike `errors`, this is never reset.
     error_count: AtomicU64,
@@ -45,7 +47,11 @@ pub(crate) struct CommandStats {
 
 impl CommandStats {
     pub(crate) fn new() -> Self {
-        Self { commands: COMMANDS.iter().map(|_| Default::default()).collect(), ..Self::default() }
+        Self {
+            commands: COMMANDS.iter().map(|_| Default::default()).collect(),
+            buckets: COMMANDS.iter().map(|_| Default::default()).collect(),
+            ..Self::default()
+        }
     }
 
     pub(crate) fn add(&self, command: &Command, figure: Figure, amount: u64) {
@@ -58,6 +64,11 @@ impl CommandStats {
 
     pub(crate) fn get(&self, command: &Command, figure: Figure) -> u64 {
         self.commands[command.index][figure as usize].load(Relaxed)
+    }
+
+    /// The calls of a command whose time lies in this bucket.
+    pub(crate) fn calls_in(&self, command: &Command, bucket: usize) -> u64 {
+        self.buckets[command.index][bucket].load(Relaxed)
     }
 
     /// Counts a reply if it is an error.
@@ -173,7 +184,9 @@ impl Running {
     pub(super) fn finish(&mut self, nanos: u64, is_last: bool) {
         let count = self.answered().len() as u64;
         let share = nanos / count.max(1);
+        let bucket = latency_bucket(nanos / 1000);
         for Begun { command, .. } in self.answered() {
+            add(&self.stats.buckets[command.index][bucket], 1);
             self.stats.add(command, Figure::Calls, 1);
             self.stats.add(command, Figure::Nanoseconds, share);
         }

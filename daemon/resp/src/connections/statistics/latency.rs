@@ -25,6 +25,13 @@ pub(crate) const fn latency_bound_us(bucket: usize) -> u64 {
     64 << bucket
 }
 
+/// The bucket that counts this time.
+#[inline]
+pub(super) fn latency_bucket(micros: u64) -> usize {
+    let bucket = (micros / latency_bound_us(0)).checked_ilog2().map_or(0, |log| log as usize + 1);
+    bucket.min(LATENCY_BUCKETS - 1)
+}
+
 /// Only the owning gateway adds to a counter, so this needs no locked instruction.
 pub(super) fn add(counter: &AtomicU64, amount: u64) {
     counter.store(counter.load(Relaxed).wrapping_add(amount), Relaxed);
@@ -46,7 +53,7 @@ impl Histograms {
     #[inline]
     pub(super) fn record(&self, commands: impl Iterator<Item = &'static Command>, nanos: u64) {
         let micros = nanos / 1000;
-        let bucket = (micros / latency_bound_us(0)).checked_ilog2().map_or(0, |log| log as usize + 1);
+        let bucket = latency_bucket(micros);
         for command in commands {
             let class = match command.kind {
                 Kind::Data(definition) if definition.access == Access::Read => Class::Read,
@@ -55,7 +62,7 @@ impl Histograms {
                 _ => Class::Other,
             };
             let histogram = &self.0[class as usize];
-            add(&histogram.counts[bucket.min(LATENCY_BUCKETS - 1)], 1);
+            add(&histogram.counts[bucket], 1);
             add(&histogram.micros, micros);
         }
     }

@@ -66,7 +66,10 @@ impl Job {
         if view.lacks_token && self.is_merged() {
             return Err(Failure::Unmergeable);
         }
-        if self.inputs.outbox.count_receivers(&view.outbox, |channel| cx.backend.audience.receivers(channel))
+        let (known, audience) = (&mut self.inputs.outbox, &mut cx.backend.audience);
+        let were_receivers_wrong = known.count_receivers(&view.outbox, |channel| audience.receivers(channel));
+        if known.count_subscribers(&view.outbox, |channel| audience.subscribers(channel))
+            || were_receivers_wrong
         {
             return self.repeat_pass(cx);
         }

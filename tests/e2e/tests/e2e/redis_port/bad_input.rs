@@ -73,7 +73,6 @@ fn send_oversized_requests(store: &Store) {
         (&["INCRBYFLOAT", "k", "1e4000"], "not a valid float"),
         (&["SYNC"], "haystackctl backup"),
         (&["REPLICAOF", "no", "one"], "haystackctl import"),
-        (&["MONITOR"], "haystackctl watch"),
         (&["BGSAVE"], "haystackctl backup"),
         (&[&mib, &mib], "unknown command"),
         (&[injected, injected], "x  +OK"),
