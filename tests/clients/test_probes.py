@@ -1,9 +1,10 @@
-"""What libraries send to find out about a server raises no alert, on any port."""
+"""What libraries send to find out about a server gets true answers, and raises no alert on any port."""
 
 import re
 from pathlib import Path
 
-from daemons import HAYSTACKD, Cluster, run
+import redis
+from daemons import HAYSTACKD, HOST, Cluster, run, until
 from go_redis import Connection, code
 
 RULES = Path(__file__).parents[2] / "systemd/alerts.yml"
@@ -14,7 +15,7 @@ PROBES = """
     client capa redirect; client tracking on; client maint_notifications on moving-endpoint-type none; client info;
     config get timeout; config get replica-read-only; config get notify-keyspace-events; config set save 60;
     info replication; info server; command; command docs; module list; function list; ft._list; debug help;
-    memory doctor; commandlog len slow; latency latest; script exists 0; get __Booksleeve_TieBreak; lcs; geoadd; fcall
+    memory doctor; commandlog len slow; latency latest; script exists 0; get __Booksleeve_TieBreak; lcs; fcall
 """
 
 
@@ -36,5 +37,36 @@ def test_a_refused_request_raises_an_alert_unless_it_is_a_probe(tmp_path):
         assert alerting_refusals(cluster) == 0
         assert "request was refused" not in cluster.logs[0].read_text()
 
-        assert [code(it) for it in connection.ask(["geoadd app/k 0 0 origin", "dump app/k", "bgsave"])] == ["ERR"] * 3
+        assert [code(it) for it in connection.ask(["lcs app/k app/l", "dump app/k", "bgsave"])] == ["ERR"] * 3
         assert alerting_refusals(cluster) == 3
+
+
+def test_the_run_id_changes_with_a_restart_and_sentinel_reports_it(tmp_path):
+    with Cluster(tmp_path, nodes=1) as cluster:
+
+        def run_id():
+            with redis.Redis(HOST, cluster.ports[0]) as client:
+                info = client.info("server")
+            assert info["process_id"] == cluster.processes[0].pid
+            with redis.Redis(HOST, cluster.sentinel_ports[0]) as sentinel:
+                assert sentinel.sentinel_master("mymaster")["runid"] == info["run_id"]
+            return info["run_id"]
+
+        before = run_id()
+        assert run_id() == before
+        cluster.kill(0)
+        cluster.start(0)
+        until(lambda: "accepting Redis clients" in cluster.logs[0].read_text())
+        assert run_id() != before
+
+
+def test_redis_py_parses_the_replies_of_inspection(tmp_path):
+    with Cluster(tmp_path, nodes=1) as cluster, redis.Redis(HOST, cluster.ports[0], decode_responses=True) as client:
+        with client.monitor() as monitor:
+            client.set("key", 'a "b"')
+            line = next(it for it in monitor.listen() if it["command"].startswith("SET"))
+        assert (line["db"], line["client_address"], line["command"]) == (0, HOST, 'SET key a "b"')
+        assert abs(client.lastsave().timestamp() - line["time"]) < 600
+        assert client.waitaof(1, 0, 0) == [1, 0]
+        assert (client.acl_users(), client.module_list(), client.function_list()) == (["default"], [], [])
+        until(lambda: client.info("cpu")["used_cpu_user"] > 0)
