@@ -10,7 +10,7 @@ fn fresh_info(store: &Store, redis: &mut Raw) -> String {
     })
 }
 
-fn field<'a>(info: &'a str, name: &str) -> &'a str {
+pub(super) fn field<'a>(info: &'a str, name: &str) -> &'a str {
     info.split(r"\r\n").find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or("absent")
 }
 
