@@ -62,7 +62,7 @@ fn send_oversized_requests(store: &Store) {
     let injected = "x\r\n+OK\r\n";
     let many: Vec<String> = (0..2_100_000).map(|number| number.to_string()).collect();
     let many: Vec<&str> = ["DEL"].into_iter().chain(many.iter().map(String::as_str)).collect();
-    let cases: [(&[&str], &str); 20] = [
+    let cases: [(&[&str], &str); 19] = [
         (&["SET", "k", &huge], "too large"),
         (&["SET", "k", &huge[..17 << 20]], "value_limit"),
         (&["SETRANGE", "k", "536870911", "x"], "value_limit"),
