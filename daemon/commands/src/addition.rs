@@ -2,6 +2,7 @@
 
 use haystack_wire::message::addition::{Addition, ELEMENTS_MAX, Elements, WORD_BYTES_MAX};
 
+use crate::families::geo::parse_score;
 use crate::family::Request;
 use crate::float::parse_double;
 use crate::protocol::{OK, Reply};
@@ -24,6 +25,13 @@ impl Request {
                     .map(|[score, member]| Some((parse_double(score)?.to_bits(), member.clone())))
                     .collect::<Option<_>>()?,
             ),
+            "geoadd" => {
+                let (places, []) = words.as_chunks() else { return None };
+                let scored = places.iter().map(|[longitude, latitude, member]| {
+                    Some((parse_score(longitude, latitude).ok()?.to_bits(), member.clone()))
+                });
+                Elements::Scores(scored.collect::<Option<_>>()?)
+            }
             _ => return None,
         };
         let longest = self.words.iter().map(|word| word.len()).max()?;

@@ -6,6 +6,7 @@ mod arguments;
 mod bits;
 mod cursor;
 mod expiry;
+pub(crate) mod geo;
 mod hash;
 mod hyperloglog;
 mod keys;
@@ -25,6 +26,7 @@ use crate::pubsub::TopicKind;
 pub(crate) static FAMILIES: &[&[Definition]] = &[
     bits::COMMANDS,
     expiry::COMMANDS,
+    geo::COMMANDS,
     hash::COMMANDS,
     hyperloglog::COMMANDS,
     keys::COMMANDS,

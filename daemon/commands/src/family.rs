@@ -90,8 +90,8 @@ pub(crate) enum Prefetch {
     Source,
     /// The rows of the fields or members that follow the key, at this distance from each other.
     Names(usize),
-    /// The rows of the members in the pairs of score and member that end the request.
-    Members,
+    /// The rows of the members of a sorted set. The request ends with groups of this many words, each with its member last.
+    Members(usize),
     /// The first or the last element.
     End(End),
     /// All of a small collection, and the ends of a longer list.
@@ -361,7 +361,7 @@ impl Request {
         let (start, step) = match self.definition.prefetch {
             _ if self.words.len() <= FEW_WORDS_MAX => return None,
             Prefetch::Names(step) => (1 + self.keys.len(), step),
-            Prefetch::Members => (3 + self.words.len() % 2, 2),
+            Prefetch::Members(step) => (1 + step + (self.words.len() - 2) % step, step),
             _ => return None,
         };
         Some(self.words[start..].iter().step_by(step))
@@ -386,7 +386,7 @@ impl Request {
         match self.definition.prefetch {
             _ if self.definition.access != Access::Write => 0,
             Prefetch::Names(step) => elements.len() / step * costs::WRITTEN_ROW + bytes(),
-            Prefetch::Members => elements.len() * costs::WRITTEN_ROW + bytes(),
+            Prefetch::Members(step) => 2 * elements.len() / step * costs::WRITTEN_ROW + bytes(),
             // A list shares the buffers of its elements with the request.
             _ if self.definition.name.contains("push") => elements.len() * costs::WRITTEN_ROW,
             _ => bytes(),
@@ -403,7 +403,7 @@ impl Request {
             Prefetch::Names(step) => {
                 self.words.iter().skip(1 + self.keys.len()).step_by(step).for_each(by_name)
             }
-            Prefetch::Members => self.words.iter().skip(3).rev().step_by(2).for_each(by_name),
+            Prefetch::Members(step) => self.words.iter().skip(1 + step).rev().step_by(step).for_each(by_name),
             Prefetch::End(from) => {
                 need.select(Select::Range { index: Index::Order, from, skip: 0, count: 1 }, 0)
             }

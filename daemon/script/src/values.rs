@@ -47,6 +47,11 @@ pub(crate) fn from_reply(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result
         }
         Reply::Double(number) if is_v3 => tagged(lua, "double", *number),
         Reply::Double(number) => Reply::digits(*number).into_lua(lua),
+        // Redis parses its own reply, so a coordinate near zero loses digits.
+        Reply::Coordinate(number) if is_v3 => {
+            tagged(lua, "double", Reply::decimals(*number).parse().unwrap_or(*number))
+        }
+        Reply::Coordinate(number) => Reply::decimals(*number).into_lua(lua),
         Reply::BigNumber(digits) if is_v3 => tagged(lua, "big_number", &**digits),
         Reply::Text(text) if is_v3 => {
             tagged(lua, "verbatim_string", lua.create_table_from([("string", &**text), ("format", "txt")])?)

@@ -1,8 +1,8 @@
 //! Sorted sets. The blocking commands make a single attempt here, as they do within a transaction.
 
-mod add;
+pub(super) mod add;
 mod combine;
-mod members;
+pub(super) mod members;
 mod ranges;
 
 use haystack_wire::layout::sorted_set::Scored;
@@ -32,7 +32,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("bzpopmin", -3, ReadWrite, Prefetch::End(Front), |request, view| bzpop(request, view, Front))
         .with_keys(Between(1, -2))
         .notifies(SORTED_SET, "zpopmin"),
-    command("zadd", -4, Write, Members, add::zadd),
+    command("zadd", -4, Write, Members(2), add::zadd),
     command("zcard", 2, Read, Head, |request, view| ranks::len(request, view, Type::SortedSet)),
     command("zcount", 4, Read, Preview, |request, view| ranges::count(request, view, Score)),
     command("zdiff", -3, Read, Preview, |request, view| combine::list(request, view, Difference))
@@ -40,7 +40,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("zdiffstore", -4, ReadWrite, Preview, |request, view| combine::store(request, view, Difference))
         .with_keys(DestinationAndCounted)
         .notifies(SORTED_SET, "zdiffstore"),
-    command("zincrby", 4, Write, Members, add::zincrby),
+    command("zincrby", 4, Write, Members(2), add::zincrby),
     command("zinter", -3, Read, Preview, |request, view| combine::list(request, view, Intersection))
         .with_keys(Counted(1)),
     command("zintercard", -3, Read, Preview, combine::zintercard).with_keys(Counted(1)),

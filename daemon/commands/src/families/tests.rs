@@ -1,6 +1,7 @@
 //! The commands on partial views. The end-to-end tests compare their options and errors with Redis.
 
 mod costs;
+mod geo;
 mod groups;
 mod memory;
 mod model;

@@ -62,6 +62,8 @@ pub enum Reply {
     Encoded(Bytes),
     /// An entry of a stream.
     Entry(Box<StreamEntry>),
+    /// A longitude or latitude. It is a floating-point number that has [fixed decimals](Self::decimals).
+    Coordinate(f64),
 }
 
 /// The usual reply to a success.
@@ -142,6 +144,13 @@ impl Reply {
         }
     }
 
+    /// Formats a number as Redis does a coordinate: with 17 decimals, less any trailing zeros.
+    pub fn decimals(number: f64) -> String {
+        let mut text = format!("{number:.17}");
+        text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
+        text
+    }
+
     /// An upper bound of the encoded length.
     pub fn size(&self) -> usize {
         FRAMING_BYTES
@@ -155,7 +164,12 @@ impl Reply {
                 Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
                     pairs.iter().map(|(key, value)| key.size() + value.size()).sum()
                 }
-                Self::Integer(_) | Self::Nil | Self::NilArray | Self::Boolean(_) | Self::Double(_) => 0,
+                Self::Integer(_)
+                | Self::Nil
+                | Self::NilArray
+                | Self::Boolean(_)
+                | Self::Double(_)
+                | Self::Coordinate(_) => 0,
             }
     }
 
@@ -198,6 +212,8 @@ impl Reply {
             Self::Boolean(truth) => put_number(out, b':', i64::from(*truth)),
             Self::Double(number) if is_v3 => put_line(out, b',', &Self::digits(*number)),
             Self::Double(number) => put_string(out, b'$', Self::digits(*number).as_bytes()),
+            Self::Coordinate(number) if is_v3 => put_line(out, b',', &Self::decimals(*number)),
+            Self::Coordinate(number) => put_string(out, b'$', Self::decimals(*number).as_bytes()),
             Self::Array(items) | Self::Set(items) => {
                 self.put_header(protocol, out);
                 items.iter().for_each(|item| item.encode(protocol, out));
@@ -256,6 +272,8 @@ mod tests {
             (Reply::NilArray, "*-1\r\n", "_\r\n"),
             (Reply::Text("a".to_owned()), "$1\r\na\r\n", "=5\r\ntxt:a\r\n"),
             (Reply::Double(1.5), "$3\r\n1.5\r\n", ",1.5\r\n"),
+            (Reply::Coordinate(-180.0), "$4\r\n-180\r\n", ",-180\r\n"),
+            (Reply::Coordinate(0.1), "$19\r\n0.10000000000000001\r\n", ",0.10000000000000001\r\n"),
             (Reply::Double(-1e300), "$7\r\n-1e+300\r\n", ",-1e+300\r\n"),
             (Reply::Set(vec![Reply::Boolean(true)]), "*1\r\n:1\r\n", "~1\r\n#t\r\n"),
             (Reply::fields([("a", OK)]), "*2\r\n$1\r\na\r\n+OK\r\n", "%1\r\n$1\r\na\r\n+OK\r\n"),

@@ -14,12 +14,12 @@ use crate::view::View;
 
 /// The options of `ZADD`, by their names in Redis.
 #[derive(Default)]
-struct Flags {
-    nx: bool,
-    xx: bool,
+pub(in crate::families) struct Flags {
+    pub(in crate::families) nx: bool,
+    pub(in crate::families) xx: bool,
     gt: bool,
     lt: bool,
-    ch: bool,
+    pub(in crate::families) ch: bool,
     incr: bool,
 }
 
@@ -68,10 +68,20 @@ fn add(request: &Request, view: &mut View, mut flags: Flags) -> Result<Reply, Re
     let pairs = flags.parse(&request.words[2..])?;
     let scores: Option<Vec<f64>> = pairs.iter().map(|[score, _]| parse_double(score)).collect();
     let scores = scores.ok_or(Reply::error("ERR value is not a valid float"))?;
+    put_all(request, view, &flags, pairs.iter().map(|[_, member]| member).zip(scores))
+}
+
+/// Gives members of the request's first key these scores, as far as the flags allow, and replies as `ZADD` does.
+pub(in crate::families) fn put_all<'a>(
+    request: &Request,
+    view: &mut View,
+    flags: &Flags,
+    scores: impl Iterator<Item = (&'a Bytes, f64)>,
+) -> Result<Reply, Reply> {
     let mut set = members::open(request, view)?;
     let mut count = 0;
     let mut new = None;
-    for ([_, member], given) in pairs.iter().zip(scores) {
+    for (member, given) in scores {
         let subkey = names::subkey(member);
         let old = set.get(Index::Names, &subkey).map(|value| score_of(&value));
         // Only an increment can fail here. It has a single member, so nothing has changed yet.

@@ -65,7 +65,7 @@ pub(super) fn list(request: &Request, view: &mut View, operation: Operation) -> 
 
 pub(super) fn store(request: &Request, view: &mut View, operation: Operation) -> Result<Reply, Reply> {
     let (result, _) = combine(request, view, operation, true)?;
-    members::store(request, view, result)
+    members::store(view, request.key(1), result)
 }
 
 pub(super) fn zintercard(request: &Request, view: &mut View) -> Result<Reply, Reply> {

@@ -9,11 +9,11 @@ use crate::family::Request;
 use crate::protocol::Reply;
 use crate::view::{Collection, View};
 
-pub(super) fn open<'a>(request: &Request, view: &'a mut View) -> Result<Collection<'a>, Reply> {
+pub(in crate::families) fn open<'a>(request: &Request, view: &'a mut View) -> Result<Collection<'a>, Reply> {
     view.collection(request.key(1), Type::SortedSet)
 }
 
-pub(super) fn score(set: &mut Collection<'_>, member: &[u8]) -> Option<f64> {
+pub(in crate::families) fn score(set: &mut Collection<'_>, member: &[u8]) -> Option<f64> {
     set.get(Index::Names, &names::subkey(member)).map(|value| score_of(&value))
 }
 
@@ -36,11 +36,11 @@ pub(super) fn remove(set: &mut Collection<'_>, member: &Bytes) -> bool {
     true
 }
 
-/// Replaces the request's first key with a sorted set of these distinct members, and replies with their number.
-pub(super) fn store(request: &Request, view: &mut View, members: Vec<Scored>) -> Result<Reply, Reply> {
+/// Replaces a key with a sorted set of these distinct members, and replies with their number.
+pub(in crate::families) fn store(view: &mut View, key: Bytes, members: Vec<Scored>) -> Result<Reply, Reply> {
     view.check_edited(Type::SortedSet, members.len() as u64)?;
-    view.delete(&request.keys[0]);
-    let mut set = open(request, view)?;
+    view.delete(&key);
+    let mut set = view.collection(key, Type::SortedSet)?;
     members.into_iter().for_each(|scored| put(&mut set, names::subkey(&scored.member), None, scored));
     Ok(Reply::count(set.len()))
 }

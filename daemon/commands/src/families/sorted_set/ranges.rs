@@ -211,7 +211,7 @@ pub(super) fn zrangestore(request: &Request, view: &mut View) -> Result<Reply, R
     let ranks = query.ranks(&mut source)?;
     source.check_edited(ranks::count(&ranks))?;
     let rows = source.range(Index::Order, ranks)?;
-    members::store(request, view, rows.iter().map(Scored::from_order_row).collect())
+    members::store(view, request.key(1), rows.iter().map(Scored::from_order_row).collect())
 }
 
 pub(super) fn count(request: &Request, view: &mut View, by: By) -> Result<Reply, Reply> {

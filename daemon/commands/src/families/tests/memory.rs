@@ -46,8 +46,14 @@ fn many_names_are_read_as_a_range_or_one_by_one() {
         let mut server = filled(len);
         server.limits = Limits::large(SCRIPT_TIMEOUT, 1 << 30);
         server.answer_limit = Some(usize::MAX);
-        for (command, words) in [("sadd s", "#"), ("hset h", "# v"), ("zadd z", "1 #"), ("zadd z nx", "1 #")]
-        {
+        for (command, words) in [
+            ("sadd s", "#"),
+            ("hset h", "# v"),
+            ("zadd z", "1 #"),
+            ("zadd z nx", "1 #"),
+            ("geoadd z", "1 1 #"),
+            ("geoadd z nx", "1 1 #"),
+        ] {
             let words = (1000..1000 + NAMES).map(|n| words.replace('#', &n.to_string()));
             let (replies, cost) =
                 server.clone().run(&[format!("{command} {}", Vec::from_iter(words).join(" "))]);

@@ -198,7 +198,7 @@ impl Server {
                     op.execute(&mut view)
                 })
             };
-            let replies = ops.iter().zip(self.seed..).map(execute).collect();
+            let replies: Vec<Reply> = ops.iter().zip(self.seed..).map(execute).collect();
             if view.meter.is_short() {
                 return (vec![Limit::DataSize.error("short")], cost);
             }
@@ -208,6 +208,9 @@ impl Server {
                 valued.entry(key.clone()).or_default().merge(need.clone());
             }
             if self.read(&view.misses.needs, &mut known, &mut cost) && !is_void {
+                if view.is_exhausted() && matches!(replies.last(), Some(Reply::Refused(_))) {
+                    return (replies, cost);
+                }
                 self.seed += ops.len() as u64;
                 let before = (self.checks_overlays && view.can_be_laid_over()).then(|| self.keys.clone());
                 self.commit(&view, &mut cost);
