@@ -41,6 +41,9 @@ impl<'a> Options<'a> {
                 },
                 b"match" => options.pattern = words.next().ok_or(SYNTAX)?,
                 b"novalues" if kind == Type::Hash => options.has_values = false,
+                b"noscores" if kind == Type::SortedSet => options.has_values = false,
+                b"novalues" => return Err(Reply::error("ERR NOVALUES option can only be used in HSCAN")),
+                b"noscores" => return Err(Reply::error("ERR NOSCORES option can only be used in ZSCAN")),
                 _ => return Err(SYNTAX),
             }
         }

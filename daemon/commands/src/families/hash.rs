@@ -8,7 +8,7 @@ use haystack_wire::message::rows::{Index, Row, Type};
 
 use super::{arguments, cursor, ranks};
 use crate::event_classes::HASH;
-use crate::family::Access::{Read, Write};
+use crate::family::Access::{Read, ReadWrite, Write};
 use crate::family::Prefetch::{Head, Names, Preview};
 use crate::family::{Definition, Request, command};
 use crate::float::Float;
@@ -20,6 +20,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("hexists", 3, Read, Names(1), hexists),
     command("hget", 3, Read, Names(1), hget),
     command("hgetall", 2, Read, Preview, hgetall),
+    command("hgetdel", -5, ReadWrite, Names(1), hgetdel).notifies(HASH, "hdel"),
     command("hincrby", 4, Write, Names(2), hincrby).notifies(HASH, "hincrby"),
     command("hincrbyfloat", 4, Write, Names(2), hincrbyfloat).notifies(HASH, "hincrbyfloat"),
     command("hkeys", 2, Read, Preview, hkeys),
@@ -91,6 +92,24 @@ fn hget(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 
 fn hgetall(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     Ok(Reply::Map(in_insertion_order(&open(request, view)?.all()?).map(pair).collect()))
+}
+
+/// Like Valkey 9.1, this does not check the keyword `FIELDS`.
+fn hgetdel(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let fields = &request.words[4..];
+    if usize::try_from(request.integer(3)?) != Ok(fields.len()) {
+        return Err(Reply::error(
+            "ERR numfields should be greater than 0 and match the provided number of fields",
+        ));
+    }
+    let mut hash = open(request, view)?;
+    let values = fields.iter().map(|name| {
+        let subkey = names::subkey(name);
+        let Some(field) = find(&mut hash, &subkey) else { return Reply::Nil };
+        hash.remove(Index::Names, subkey);
+        Reply::Bulk(field.value)
+    });
+    Ok(Reply::Array(values.collect()))
 }
 
 fn hincrby(request: &Request, view: &mut View) -> Result<Reply, Reply> {
