@@ -61,6 +61,8 @@ pub enum Keys {
     Between(usize, isize),
     /// Every other argument.
     Pairs,
+    /// Every other word after a count of pairs in the first argument.
+    CountedPairs,
     /// The words after a count at this position.
     Counted(usize),
     /// The first argument, and the words after a count in the second.
@@ -222,16 +224,18 @@ impl Keys {
 
     /// The positions of the keys, in two runs. An invalid count covers no keys, and pairs include their values.
     pub fn positions(self, words: &[Bytes]) -> [Range<usize>; 2] {
-        let counted = |at: usize| {
+        let counted = |at: usize, words_each: usize| {
             let count = parse_number(&words[at]).and_then(|count| usize::try_from(count).ok());
-            at + 1..at + 1 + count.filter(|count| *count < words.len() - at).unwrap_or(0)
+            let len = count.and_then(|count| count.checked_mul(words_each));
+            at + 1..at + 1 + len.filter(|len| *len < words.len() - at).unwrap_or(0)
         };
         match self {
             Self::Between(first, last @ 0..) => [first..last.unsigned_abs() + 1, 0..0],
             Self::Between(first, last) => [first..words.len() + 1 - last.unsigned_abs(), 0..0],
             Self::Pairs => [1..words.len(), 0..0],
-            Self::Counted(at) => [counted(at), 0..0],
-            Self::DestinationAndCounted => [1..2, counted(2)],
+            Self::CountedPairs => [counted(1, 2), 0..0],
+            Self::Counted(at) => [counted(at, 1), 0..0],
+            Self::DestinationAndCounted => [1..2, counted(2, 1)],
             Self::Found(find) => [find(words), 0..0],
             Self::FirstAndOptions { named, .. } => [1..2, named(words)],
         }

@@ -383,7 +383,7 @@ impl Command {
                 Keys::Pairs => [1, -1, 2],
                 Keys::Between(first, last) => [first as i64, last as i64, 1],
                 Keys::DestinationAndCounted | Keys::FirstAndOptions { .. } => [1, 1, 1],
-                Keys::Counted(_) | Keys::Found(_) => [0; 3],
+                Keys::Counted(_) | Keys::CountedPairs | Keys::Found(_) => [0; 3],
             },
             _ => [0; 3],
         }
@@ -396,7 +396,7 @@ impl Command {
             Kind::Data(Definition { keys, .. }) => {
                 let [first, second] = keys.positions(words);
                 more = &words[second];
-                (&words[first], if matches!(keys, Keys::Pairs) { 2 } else { 1 })
+                (&words[first], if matches!(keys, Keys::Pairs | Keys::CountedPairs) { 2 } else { 1 })
             }
             Kind::Eval { .. } => (split_arguments(words).map_or(&[][..], |(keys, _)| keys), 1),
             Kind::Watch => (&words[1..], 1),

@@ -32,7 +32,7 @@ pub(super) enum Time {
     UnixMillis,
 }
 
-/// The option of `SET` or `GETEX` about the time to live.
+/// The option of `SET`, `MSETEX` or `GETEX` about the time to live.
 #[derive(Clone, Copy)]
 pub(super) enum TtlOption<'a> {
     Missing,

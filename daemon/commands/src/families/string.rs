@@ -32,6 +32,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("incrbyfloat", 3, Write, Value, incrbyfloat).notifies(STRING, "incrbyfloat").at_level_3(),
     native("mget", -2, Read, |args| Ok(Native::read_each(args.keys(), Output::Values))).with_keys(Keys::ALL),
     native("mset", -3, Write, |args| mset(args, Output::OkOrNil)).with_keys(Keys::Pairs),
+    native("msetex", -4, Write, msetex).with_keys(Keys::CountedPairs),
     native("msetnx", -3, Write, |args| Ok(mset(args, Output::OneOrZero)?.when(When::Absent)))
         .with_keys(Keys::Pairs),
     native("psetex", 4, Write, |args| setex(args, Time::Millis)),
@@ -65,12 +66,17 @@ fn set(args: &Arguments<'_>) -> Result<Native, Reply> {
             (option, _) => ttl = ttl.and(option, b"keepttl", &mut rest)?,
         }
     }
-    let expiry = match ttl {
-        TtlOption::Missing => NEVER,
-        TtlOption::Flag => Some(Expiry::Keep),
-        TtlOption::Given(time, word) => time.expiry(args, word)?,
-    };
-    Ok(put(args, 2, expiry, output)?.when(condition))
+    Ok(put(args, 2, new_expiry(args, ttl)?, output)?.when(condition))
+}
+
+/// The expiry that the options of `SET` or `MSETEX` ask for, or `None` if the deadline has passed.
+#[inline]
+fn new_expiry(args: &Arguments<'_>, ttl: TtlOption<'_>) -> Result<Option<Expiry>, Reply> {
+    match ttl {
+        TtlOption::Missing => Ok(NEVER),
+        TtlOption::Flag => Ok(Some(Expiry::Keep)),
+        TtlOption::Given(time, word) => time.expiry(args, word),
+    }
 }
 
 fn setex(args: &Arguments<'_>, time: Time) -> Result<Native, Reply> {
@@ -79,9 +85,37 @@ fn setex(args: &Arguments<'_>, time: Time) -> Result<Native, Reply> {
 
 fn mset(args: &Arguments<'_>, output: Output) -> Result<Native, Reply> {
     let (pairs, []) = args.words[1..].as_chunks() else { return Err(wrong_arity(args.name)) };
+    put_each(args, pairs, NEVER, output)
+}
+
+fn msetex(args: &Arguments<'_>) -> Result<Native, Reply> {
+    let count = parse_number(&args.words[1]).filter(|count| (1..=i32::MAX.into()).contains(count));
+    let count = count.ok_or(Reply::error("ERR invalid numkeys value or out of range"))?;
+    let (pairs, options) = args.words[2..].split_at_checked(2 * count as usize).ok_or(SYNTAX)?;
+    let mut condition = None;
+    let mut ttl = TtlOption::Missing;
+    let mut rest = options.iter();
+    while let Some(word) = rest.next() {
+        match (&*lowercase(word), &condition) {
+            (b"nx", None | Some(When::Absent)) => condition = Some(When::Absent),
+            (b"xx", None | Some(When::Present)) => condition = Some(When::Present),
+            (option, _) => ttl = ttl.and(option, b"keepttl", &mut rest)?,
+        }
+    }
+    Ok(put_each(args, pairs.as_chunks().0, new_expiry(args, ttl)?, Output::OneOrZero)?.when(condition))
+}
+
+/// Like [`put`], for pairs of key and value.
+fn put_each(
+    args: &Arguments<'_>,
+    pairs: &[[Bytes; 2]],
+    expiry: Option<Expiry>,
+    output: Output,
+) -> Result<Native, Reply> {
     pairs.iter().try_for_each(|[_, value]| args.context.check_value(value.len()))?;
     let put = |[name, value]: &[Bytes; 2]| {
-        (args.context.database.key(name), Change::Put(value.clone(), Expiry::Never))
+        let change = expiry.map_or(Change::Delete, |expiry| Change::Put(value.clone(), expiry));
+        (args.context.database.key(name), change)
     };
     Ok(Native::each(pairs.iter().map(put), output))
 }
