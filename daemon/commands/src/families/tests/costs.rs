@@ -8,7 +8,7 @@ const SIZE: usize = 130;
 
 /// The commands that Redis documents as constant, logarithmic, or linear in their arguments and results.
 ///
-/// `h`, `l`, `s`, `z`, `lex` and the stream `x` have the numbers below the size, `#` is half of it and `$$` its last number.
+/// `h`, `l`, `s`, `z`, `lex`, `geo` and the stream `x` have the numbers below the size, `#` is half of it and `$$` its last number.
 /// The string `v` and the counter `p` have grown with the size too, unlike `few`, `zfew` and `n`. The consumers `a` and `b`
 /// of the group `g` own the entries in turn, except for two of `c`. The group `tiny` has two pending entries.
 const FLAT: &str = "\
@@ -16,6 +16,7 @@ const FLAT: &str = "\
     rename h {h}new; renamenx x {x}new; renamenx h l; copy few z replace;
     expire h 9; expire h 9 nx; expireat l 9; pexpire s 9; pexpireat z 9; persist x; ttl v; pttl v; expiretime v; pexpiretime v;
     set v 1; set v 1 xx; setex v 9 1; psetex v 9 1; setnx v 1; mset v 1 h 1; msetnx v 1; mget n h;
+    msetex 2 v 1 h 1 xx ex 9; hgetdel h fields 2 1 #; zscan z 99999 noscores;
     incr n; incrby n 2; incrbyfloat n 2; decr n; decrby n 2;
     append v 1; setrange v 1 1; getrange v 1 1; substr v 1 1; strlen v; setbit v 1 0; getbit v 1; bitfield v incrby u8 0 1;
     bitfield_ro v get u8 0; bitcount v 1 9; bitpos v 0 1 9; expire v 9 nx; memory usage v; object encoding v;
@@ -36,6 +37,10 @@ const FLAT: &str = "\
     zrevrangebylex lex [# - limit 0 3; zrangestore z z 0 2; zremrangebyrank z # #; zremrangebyrank z 3 -1;
     zremrangebyscore z 0 2; zremrangebylex lex [# [#; zinter 2 z zfew; zinter 2 s zfew; zinterstore z 2 z zfew;
     zintercard 2 z s limit 3; zdiff 2 zfew z; zdiffstore z 2 zfew z; zunionstore z 1 zfew;
+    geoadd geo 1 1 #; geopos geo #; geohash geo #; geodist geo 1 #; georadius geo 0.5 0 1 km; georadius_ro geo 0.5 0 1 km;
+    georadiusbymember geo 50 1 km store geo; georadiusbymember_ro geo 50 1 km; geosearch geo frommember 50 bybox 3 3 km;
+    geosearch geo bypolygon 3 0.49 -0.01 0.51 -0.01 0.5 0.01; geosearch geo fromlonlat 0 0 byradius inf m count 3 any;
+    geosearchstore z geo frommember 50 byradius 1 km;
     xadd x * f v; xadd x maxlen $$ * f v; xadd x minid 0-3 * f v; xadd x maxlen 3 * f v; xlen x; xdel x 0-#; xsetid x 9-9;
     xtrim x maxlen $$; xtrim x maxlen ~ 0 limit 5; xtrim x maxlen 0; xrange x 0-# + count 3; xrange x 0-# 0-#;
     xrevrange x 0-# - count 3; xread count 3 streams x 0-#; xread streams x 0-$$; xread streams x +;
@@ -49,7 +54,8 @@ const FLAT: &str = "\
 /// The commands that are linear in Redis too, at least in the length of their replies.
 const LINEAR: &str = "\
     copy h new; get v; getdel v; getex v; getset v 1; delifeq v 1; haystack.token v 1; bitcount v; bitpos v 0; bitop not new v;
-    hgetall h; hkeys h; hvals h; lrem l 0 #; smembers s; sunion s few; zunion 2 z zfew; xpending x g idle 5000 - + 3 a";
+    hgetall h; hkeys h; hvals h; lrem l 0 #; smembers s; sunion s few; zunion 2 z zfew; xpending x g idle 5000 - + 3 a;
+    geosearch geo fromlonlat 0 0 byradius inf m count 3";
 
 /// The commands that are linear only here. docs/reference/redis.md#costs lists them.
 const LINEAR_HERE: &str = "\
@@ -66,6 +72,7 @@ fn sized(len: usize) -> Server {
     server.limits = BULK;
     server.run(&numbered("hset h # #; rpush l #; sadd s #; zadd z # #; zadd lex 0 #; xadd x * f v", 0..len));
     server.run(&numbered("sadd few #; zadd zfew # #", 0..3));
+    server.run(&numbered("geoadd geo #e-2 0 #", 0..len));
     server.unix_ms = 10_000;
     let ids = |first| String::from_iter((first..=len).step_by(2).map(|seq| format!(" 0-{seq}")));
     let rest = format!(

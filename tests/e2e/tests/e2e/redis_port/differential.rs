@@ -7,10 +7,11 @@ mod collections;
 mod counters;
 mod long_strings;
 mod pubsub;
+mod valkey;
 mod watches;
 
 use std::collections::BTreeSet;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use haystack_wire::rng::Rng;
@@ -97,8 +98,13 @@ struct Pair {
 
 impl Pair {
     fn start() -> Self {
+        Self::with(haystack_e2e::redis_server)
+    }
+
+    /// Compares with the server that `command` starts at an address.
+    fn with(command: impl FnOnce(&str) -> Command) -> Self {
         let addr = reserve_address();
-        let child = haystack_e2e::redis_server(&addr.to_string())
+        let child = command(&addr.to_string())
             // The locale decides the order of SORT with ALPHA.
             .env("LC_ALL", "C")
             .stdout(Stdio::null())
@@ -330,7 +336,7 @@ fn every_command_is_compared_or_exempt() {
     let random = [DATA, VALKEY_DATA, CONTROL]
         .into_iter()
         .flat_map(|list| list.split(','))
-        .chain(collections::templates());
+        .chain([collections::TEMPLATES, valkey::TEMPLATES].into_iter().flat_map(collections::templates));
     let files = [include_str!("commands.txt"), include_str!("differential/pubsub.txt")];
     let chosen = files.into_iter().flat_map(lines).flat_map(|line| line.split("; "));
     let name = |command: &'static str| {
@@ -343,5 +349,8 @@ fn every_command_is_compared_or_exempt() {
         connect().call(&["command", "list"]).items.into_iter().map(|it| it.body).collect();
     assert!(names.iter().any(|name| name == "get"));
     names.retain(|name| !covered.contains(name.as_str()));
-    assert!(names.is_empty(), "add these commands to templates.txt, commands.txt or EXEMPT: {names:?}");
+    assert!(
+        names.is_empty(),
+        "add these commands to templates.txt, valkey.txt, commands.txt or EXEMPT: {names:?}"
+    );
 }

@@ -7,17 +7,17 @@ use haystack_wire::rng::Rng;
 use super::super::raw::{self, Frame, encode};
 use super::{DATA, Generator, JUNK, Pair, WRAPPERS, Words, lines, seeds};
 
-const TEMPLATES: &str = include_str!("templates.txt");
+pub(super) const TEMPLATES: &str = include_str!("templates.txt");
 /// The commands that would wait outside a transaction.
 const BLOCKING: [&str; 3] = ["!bl", "!br", "!bz"];
 /// More elements than a gateway reads of a collection in advance.
 const LARGE: usize = 300;
 
-pub(super) fn templates() -> impl Iterator<Item = &'static str> {
-    lines(TEMPLATES).filter(|line| !line.contains(" = ")).flat_map(|line| line.split("; "))
+pub(super) fn templates(text: &'static str) -> impl Iterator<Item = &'static str> {
+    lines(text).filter(|line| !line.contains(" = ")).flat_map(|line| line.split("; "))
 }
 
-fn words(command: &str) -> Words {
+pub(super) fn words(command: &str) -> Words {
     command.split_whitespace().map(Vec::from).collect()
 }
 
@@ -25,7 +25,7 @@ fn is_key(word: &str) -> bool {
     word.starts_with('@') || word == "lex"
 }
 
-fn name_of(command: &Words) -> &[u8] {
+pub(super) fn name_of(command: &Words) -> &[u8] {
     &command[if command[0].starts_with(b"eval") { 3 } else { 0 }]
 }
 
@@ -78,7 +78,7 @@ fn normalize_before_7_2(command: &Words, frame: &mut Frame) {
 }
 
 /// Removes what may differ between correct servers: the order of unordered replies, and the digits of scores.
-fn normalize(command: &Words, frame: &mut Frame) {
+pub(super) fn normalize(command: &Words, frame: &mut Frame) {
     frame.items.iter_mut().for_each(|item| normalize(command, item));
     let name = name_of(command);
     if let [b'z', ..] | [b'b', b'z', ..] = name
@@ -111,11 +111,11 @@ fn start() -> Pair {
     pair
 }
 
-fn compare(pair: &mut Pair, at: usize, commands: &[Words]) -> Result<(), String> {
+pub(super) fn compare(pair: &mut Pair, at: usize, commands: &[Words]) -> Result<(), String> {
     pair.compare(at, commands, &commands.iter().flat_map(|words| encode(words)).collect::<Vec<_>>())
 }
 
-fn transaction(commands: Vec<Words>) -> Vec<Words> {
+pub(super) fn transaction(commands: Vec<Words>) -> Vec<Words> {
     [vec![words("multi")], commands, vec![words("exec")]].concat()
 }
 
@@ -134,14 +134,14 @@ fn fill(number: usize, len: usize) -> [Words; 5] {
     )
 }
 
-struct Grammar {
-    random: Generator,
+pub(super) struct Grammar {
+    pub(super) random: Generator,
     templates: Vec<&'static str>,
-    placeholders: BTreeMap<&'static str, &'static str>,
+    pub(super) placeholders: BTreeMap<&'static str, &'static str>,
 }
 
 impl Grammar {
-    fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64, text: &'static str) -> Self {
         let random = Generator {
             rng: Rng::from_u64(seed),
             data: String::new(),
@@ -150,12 +150,12 @@ impl Grammar {
         };
         Self {
             random,
-            templates: templates().collect(),
-            placeholders: lines(TEMPLATES).filter_map(|line| line.split_once(" = ")).collect(),
+            templates: templates(text).collect(),
+            placeholders: lines(text).filter_map(|line| line.split_once(" = ")).collect(),
         }
     }
 
-    fn expand(&mut self, word: &str) -> Words {
+    pub(super) fn expand(&mut self, word: &str) -> Words {
         match (word, self.placeholders.get(word)) {
             ("_", _) => Vec::new(),
             ("EMPTY", _) => vec![Vec::new()],
@@ -168,7 +168,7 @@ impl Grammar {
     }
 
     /// A random command whose template starts with none of the `excluded` texts.
-    fn command(&mut self, excluded: &[&str]) -> Words {
+    pub(super) fn command(&mut self, excluded: &[&str]) -> Words {
         let is_among =
             |template: &str, starts: &[&str]| starts.iter().any(|start| template.starts_with(start));
         let mut picks = std::iter::repeat_with(|| self.random.pick(&self.templates));
@@ -196,7 +196,7 @@ impl Grammar {
         command
     }
 
-    fn commands(&mut self, excluded: &[&str]) -> Vec<Words> {
+    pub(super) fn commands(&mut self, excluded: &[&str]) -> Vec<Words> {
         (0..self.random.pick(&[1, 2, 6, 20])).map(|_| self.command(excluded)).collect()
     }
 
@@ -257,7 +257,7 @@ fn compare_random_commands(count: u64, is_chosen: fn(&&str) -> bool) {
     let mut differences = Vec::new();
     for seed in seeds(count) {
         pair.reset(if seed % 2 == 0 { "2" } else { "3" });
-        let mut grammar = Grammar::new(seed);
+        let mut grammar = Grammar::new(seed, TEMPLATES);
         grammar.templates.retain(is_chosen);
         if let Err(difference) = grammar.run(&mut pair, if seed % 4 < 2 { 4 } else { LARGE }) {
             println!("seed {seed}:\n{}", pair.history.join("\n"));
@@ -272,7 +272,7 @@ fn compare_random_commands(count: u64, is_chosen: fn(&&str) -> bool) {
 #[ignore = "tests/run e2e: needs redis-server"]
 fn every_command_treats_a_key_of_every_type_as_a_real_server_does() {
     let mut pair = start();
-    let mut grammar = Grammar::new(0);
+    let mut grammar = Grammar::new(0, TEMPLATES);
     let mut differences = Vec::new();
     pair.reset("2");
     for create in ["del k", "set k 1", "hset k a 1", "rpush k 1", "sadd k 1", "zadd k 0 1", "xadd k 1-1 a 1"]
@@ -285,7 +285,7 @@ fn every_command_treats_a_key_of_every_type_as_a_real_server_does() {
                 .extend(compare(&mut pair, 0, &[grammar.random.expand(&template.replace('K', "k"))]).err());
             differences.extend(compare(&mut pair, 0, &[words("type k")]).err());
         }
-        for template in templates() {
+        for template in templates(TEMPLATES) {
             let command =
                 template.split(' ').flat_map(|word| grammar.expand(if is_key(word) { "k" } else { word }));
             let commands = [prepare.clone(), vec![command.collect(), words("type k")]].concat();

@@ -14,14 +14,18 @@ fn exchange(redis: &mut Raw, commands: &str) -> Vec<String> {
 #[test]
 #[ignore = "tests/run e2e: needs redis-server"]
 fn subscribers_and_publishers_get_the_replies_of_a_real_server() {
-    let mut pair = Pair::start();
+    compare_messages(&mut Pair::start(), include_str!("pubsub.txt"));
+}
+
+/// Runs the lines of a file, and checks that both connections receive the same from both servers.
+pub(super) fn compare_messages(pair: &mut Pair, text: &str) {
     let mut differences = Vec::new();
     for protocol in ["2", "3"] {
         pair.reset(protocol);
         // Only on one daemon does a `PING` wait for earlier messages.
         pair.connections[1][0] = pair.store.raw(0);
         pair.connections[1][0].ask(&["hello", protocol]);
-        for line in lines(include_str!("pubsub.txt")) {
+        for line in lines(text) {
             let (at, commands) = line.strip_prefix("other ").map_or((0, line), |commands| (1, commands));
             for (at, commands) in [(at, commands), (1 - at, "")] {
                 let [ours, theirs] = pair.connections[at].each_mut().map(|redis| exchange(redis, commands));
