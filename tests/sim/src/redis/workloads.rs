@@ -138,7 +138,8 @@ async fn group(io: &mut Connection) -> Check {
     let value = 1 + io.dice.below(1 << 40);
     let pairs = GROUP.split(' ').map(|key| format!(" {key} {value}")).collect::<String>();
     let (line, whole) = match io.dice.below(12) {
-        0 | 1 => (format!("MSET{pairs}"), 0),
+        0 => (format!("MSET{pairs}"), 0),
+        1 => (format!("MSETEX 4{pairs}{}", ["", " NX", " XX KEEPTTL"][value as usize % 3]), 1),
         2 => (format!("MSETNX{pairs}"), 1),
         3 | 4 => (format!("DEL {GROUP}"), 4),
         5 => (format!("EXISTS {GROUP}"), 4),

@@ -12,9 +12,11 @@ use crate::redis::replies::unexpected;
 /// The summaries of a null value, and of the error for a missing key or index.
 const NIL: i64 = -2;
 const ERROR: i64 = -3;
+/// The length of a degree on the equator, rounded down.
+pub(in crate::redis) const KM_PER_DEGREE: u64 = 111;
 
-/// A member, field or stream ID, and its score or value. The second number is 0 in lists, sets and strings,
-/// whose elements are their bytes.
+/// A member, field or stream ID, and its score, value or longitude. The second number is 0 in lists, sets and
+/// strings, whose elements are their bytes.
 type Element = (i64, i64);
 
 /// The numbers in a command's reply, sorted if their order is unspecified.
@@ -29,6 +31,7 @@ pub(in crate::redis) fn summarize(line: &str, reply: &Reply) -> Result<Vec<i64>,
     match line.split(' ').next() {
         Some("SMEMBERS" | "SINTER") => numbers.sort_unstable(),
         Some("HGETALL") => numbers.as_chunks_mut::<2>().0.sort_unstable(),
+        Some("GEOSEARCH") => numbers.as_chunks_mut::<3>().0.sort_unstable(),
         Some("PEXPIRE") => numbers.clear(),
         _ => {}
     }
@@ -43,6 +46,10 @@ fn flatten(reply: &Reply, numbers: &mut Vec<i64>) -> Option<()> {
             numbers.push(ERROR)
         }
         Reply::Integer(number) => numbers.push(*number),
+        // A coordinate is the center of a cell, so it is slightly off the whole degree that was stored.
+        Reply::Bulk(text) if text.contains(&b'.') => {
+            numbers.push(str::from_utf8(text).ok()?.parse::<f64>().ok()?.round() as i64)
+        }
         Reply::Bulk(text) => numbers.push(str::from_utf8(text).ok()?.trim_start_matches("0-").parse().ok()?),
         Reply::Array(items) => items.iter().try_for_each(|item| flatten(item, numbers))?,
         _ => return None,
@@ -73,7 +80,7 @@ impl Plain {
                 numbers.iter().map(|name| value(&elements, *name).unwrap_or(NIL)).collect()
             }
             "LPOS" | "ZRANK" => vec![position(&elements, numbers[0]).map_or(NIL, |at| at as i64)],
-            "RENAME" | "COPY" | "RPOPLPUSH" | "SMOVE" | "SINTER" => {
+            "RENAME" | "COPY" | "RPOPLPUSH" | "SMOVE" | "SINTER" | "GEOSEARCHSTORE" => {
                 two_keys(name, &mut elements, self.0.entry(words[2].to_owned()).or_default(), &numbers)
             }
             _ if words[1].contains("string") => {
@@ -84,6 +91,7 @@ impl Plain {
             }
             _ if name.starts_with(['L', 'R']) => list(name, &mut elements, &numbers),
             _ if name.starts_with('Z') => sorted_set(name, &mut elements, &numbers),
+            _ if name.starts_with("GEO") => geo(name, &mut elements, &numbers),
             _ if name.starts_with('X') => stream(name, &mut elements, &numbers),
             _ => hash_or_set(name, &mut elements, &numbers),
         };
@@ -158,6 +166,11 @@ fn two_keys(name: &str, source: &mut Vec<Element>, target: &mut Vec<Element>, nu
             vec![1]
         }
         "SINTER" => names(source.iter().copied().filter(|element| target.contains(element))),
+        // This command names its destination first.
+        "GEOSEARCHSTORE" => {
+            *source = within(target, numbers);
+            vec![source.len() as i64]
+        }
         _ => unreachable!("{name} has no template"),
     }
 }
@@ -204,6 +217,10 @@ fn hash_or_set(name: &str, elements: &mut Vec<Element>, numbers: &[i64]) -> Vec<
         ("SADD", _) => vec![numbers.iter().map(|member| put(elements, *member, 0)).sum()],
         ("HSETNX", &[field, _]) if value(elements, field).is_some() => vec![0],
         ("HSET" | "HSETNX", _) => vec![numbers.chunks(2).map(|pair| put(elements, pair[0], pair[1])).sum()],
+        ("HGETDEL", [_, fields @ ..]) => {
+            let take = |field: &i64| position(elements, *field).map_or(NIL, |at| elements.remove(at).1);
+            fields.iter().map(take).collect()
+        }
         ("HINCRBY", &[field, amount]) => increment(elements, field, amount),
         _ => unreachable!("{name} has no template"),
     };
@@ -234,6 +251,32 @@ fn sorted_set(name: &str, elements: &mut Vec<Element>, numbers: &[i64]) -> Vec<i
         _ => unreachable!("{name} has no template"),
     };
     elements.sort_unstable_by_key(|(member, score)| (*score, *member));
+    reply
+}
+
+/// The members in a circle, which the numbers give as longitude, latitude and kilometers.
+fn within(elements: &[Element], circle: &[i64]) -> Vec<Element> {
+    let is_within =
+        |element: &Element| element.1.abs_diff(circle[0]) * KM_PER_DEGREE <= circle[2].unsigned_abs();
+    elements.iter().copied().filter(is_within).collect()
+}
+
+/// Every latitude is 0.
+fn geo(name: &str, elements: &mut Vec<Element>, numbers: &[i64]) -> Vec<i64> {
+    let reply = match name {
+        "GEOADD" => vec![numbers.chunks(3).map(|place| put(elements, place[2], place[0])).sum()],
+        "GEOPOS" => {
+            let point =
+                |member: &i64| value(elements, *member).map_or(vec![NIL], |longitude| vec![longitude, 0]);
+            numbers.iter().flat_map(point).collect()
+        }
+        "GEOSEARCH" => within(elements, numbers)
+            .into_iter()
+            .flat_map(|(member, longitude)| [member, longitude, 0])
+            .collect(),
+        _ => unreachable!("{name} has no template"),
+    };
+    elements.sort_unstable();
     reply
 }
 

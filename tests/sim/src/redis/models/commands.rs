@@ -3,6 +3,8 @@
 use haystack_kit::Dice;
 use haystack_wire::message::patch::WHOLE_BYTES_MAX;
 
+use crate::redis::histories::plain::KM_PER_DEGREE;
+
 /// The most elements that one command adds. It exceeds both the rows that a first read returns and those of a tree's leaf.
 pub(super) const BULK_MAX: u64 = 200;
 
@@ -15,7 +17,7 @@ struct Family {
     writes: &'static [&'static str],
 }
 
-const FAMILIES: [Family; 6] = [
+const FAMILIES: [Family; 7] = [
     Family {
         name: "list",
         reads: &["LRANGE key 0 -1", "LRANGE key ranks", "LINDEX key rank", "LLEN key", "LPOS key member"],
@@ -37,6 +39,7 @@ const FAMILIES: [Family; 6] = [
         writes: &[
             "HSET key pairs",
             "HDEL key member member",
+            "HGETDEL key FIELDS 2 member member",
             "HINCRBY key member count",
             "HSETNX key member member",
         ],
@@ -91,6 +94,20 @@ const FAMILIES: [Family; 6] = [
             "BITFIELD key INCRBY u13 bit count",
         ],
     },
+    Family {
+        name: "geo",
+        reads: &[
+            "GEOSEARCH key FROMLONLAT 0 0 BYRADIUS 30000 km WITHCOORD",
+            "GEOSEARCH key FROMLONLAT point BYRADIUS radius km WITHCOORD",
+            "GEOPOS key member member",
+        ],
+        writes: &[
+            "GEOADD key places",
+            "GEOADD key places",
+            "ZREM key member member",
+            "GEOSEARCHSTORE key other FROMLONLAT point BYRADIUS radius km",
+        ],
+    },
 ];
 
 /// Commands that replace whole collections. No command reads the scratch key, since the model has no clock.
@@ -107,13 +124,25 @@ fn member(dice: &mut Dice) -> u64 {
     dice.range(1_000, 1_400)
 }
 
+fn elements(dice: &mut Dice) -> u64 {
+    if dice.coin() { dice.range(BULK_MAX / 2, BULK_MAX) } else { dice.range(1, 3) }
+}
+
 fn members(dice: &mut Dice, per_element: u64) -> String {
-    let elements = if dice.coin() { dice.range(BULK_MAX / 2, BULK_MAX) } else { dice.range(1, 3) };
-    (0..elements * per_element).map(|_| member(dice).to_string()).collect::<Vec<_>>().join(" ")
+    (0..elements(dice) * per_element).map(|_| member(dice).to_string()).collect::<Vec<_>>().join(" ")
+}
+
+/// All points lie on the equator at whole degrees, so the model needs no trigonometry.
+fn point(dice: &mut Dice) -> String {
+    format!("{} 0", dice.below(90))
+}
+
+fn places(dice: &mut Dice) -> String {
+    (0..elements(dice)).map(|_| format!("{} {}", point(dice), member(dice))).collect::<Vec<_>>().join(" ")
 }
 
 pub(super) fn draw(dice: &mut Dice, prefix: &str, may_write: bool) -> String {
-    let family = &FAMILIES[dice.weighted(&[4, 2, 2, 4, 1, 3]).unwrap_or(0)];
+    let family = &FAMILIES[dice.weighted(&[4, 2, 2, 4, 1, 3, 1]).unwrap_or(0)];
     let templates = match dice.below(20) {
         0 if may_write => &REPLACEMENTS,
         1..14 if may_write => family.writes,
@@ -138,6 +167,10 @@ pub(super) fn draw(dice: &mut Dice, prefix: &str, may_write: bool) -> String {
             "member" => member(dice).to_string(),
             "members" => members(dice, 1),
             "pairs" => members(dice, 2),
+            "point" => point(dice),
+            "places" => places(dice),
+            // The circle ends halfway between two points.
+            "radius" => (count * KM_PER_DEGREE + KM_PER_DEGREE / 2).to_string(),
             "count" => count.to_string(),
             "rank" => rank.to_string(),
             "ranks" => format!("{rank} {}", rank + count as i64),

@@ -136,8 +136,11 @@ fn rights_and_prefixes_cover_every_key_and_sort_pattern() {
         "NOPERM",
     );
     check(redis, &format!("AUTH app {TOKEN}; SORT a/l GET a/*"), "*1 $3 own");
+    check(redis, "MSETEX 2 a/k b a/j b EX 1000", ":1");
     let foreign = "SORT a/l GET b/*; SORT_RO a/l BY *; SORT a/l GET a*; SORT a/l STORE a/m STORE b; LMOVE a/l b LEFT LEFT; \
-                   LMPOP 2 a/l b LEFT; ZUNIONSTORE b 1 a/z; ZUNIONSTORE a/z 1 b; ZRANGESTORE a/z b 0 1; SMOVE a/s b 1";
+                   LMPOP 2 a/l b LEFT; ZUNIONSTORE b 1 a/z; ZUNIONSTORE a/z 1 b; ZRANGESTORE a/z b 0 1; SMOVE a/s b 1; \
+                   GEORADIUS a/z 0 0 1 m STORE a/y STOREDIST b; GEORADIUSBYMEMBER a/z m 1 m STORE b; MSETEX 2 a/k 1 b 2; \
+                   GEOSEARCHSTORE a/z b FROMMEMBER m BYRADIUS 1 m; GEOSEARCHSTORE b a/z FROMMEMBER m BYRADIUS 1 m";
     for command in foreign.split(';') {
         check_refused(
             redis,

@@ -17,7 +17,9 @@ const READS: &str = "\
     sintercard 1 s; sismember s a; smembers s; smismember s a; srandmember s; sscan s 0; sunion s; zcard z; zcount z 0 1;
     zdiff 1 z; zinter 1 z; zintercard 1 z; zlexcount z - +; zmscore z a; zrandmember z; zrange z 0 1; zrangebylex z - +;
     zrangebyscore z 0 1; zrank z a; zrevrange z 0 1; zrevrangebylex z + -; zrevrangebyscore z 1 0; zrevrank z a; zscan z 0;
-    zscore z a; zunion 1 z; xinfo stream x; xlen x; xpending x g; xrange x - +; xread streams x 0; xrevrange x + -";
+    zscore z a; zunion 1 z; xinfo stream x; xlen x; xpending x g; xrange x - +; xread streams x 0; xrevrange x + -;
+    geodist z a a; geohash z a; geopos z a; georadius_ro z 0 0 1 m; georadiusbymember_ro z a 1 m;
+    geosearch z frommember a byradius 1 m";
 
 /// These count even under `CLIENT NO-TOUCH`. The writes leave the cached key as it is.
 const TOUCHES: &str = "\
