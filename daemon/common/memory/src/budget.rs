@@ -238,6 +238,12 @@ impl Budget {
         self.ledger().resident
     }
 
+    /// The memory that the daemon should need: all shares, and what it may use without one.
+    pub fn accounted(&self) -> u64 {
+        let ledger = self.ledger();
+        ledger.held.iter().sum::<u64>() + ledger.fixed
+    }
+
     /// Whether the measured memory has used up half of the margin, and has not left the margin since. Nothing may grow then.
     pub fn is_near_ceiling(&self) -> bool {
         self.ledger().is_near_ceiling

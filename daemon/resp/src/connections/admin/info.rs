@@ -114,9 +114,9 @@ fn memory(session: &Session, shared: &Shared) -> String {
     let used = shown(shared.pool.node.read().used_bytes[database]);
     let peak = shown(shared.pool.peak_bytes.read()[database]);
     let resident = shared.process.resident_bytes;
+    let accounted = shown(shared.pool.memory().accounted());
     let limit = shared.config.memory_limit;
     let ceiling = shared.pool.memory().effective_ceiling();
-    // There is no `mem_fragmentation_ratio`: resident memory includes logs, buffers and other caches.
     let mut text = fields! {
         used_memory: used,
         used_memory_human: human(used),
@@ -127,6 +127,8 @@ fn memory(session: &Session, shared: &Shared) -> String {
         used_memory_peak_perc: format!("{:.2}%", 100.0 * used as f64 / peak as f64),
         total_system_memory: ceiling,
         total_system_memory_human: human(ceiling),
+        // Redis's `used_memory` includes buffers and logs. Ours does not, so it would overstate the ratio.
+        mem_fragmentation_ratio: format!("{:.2}", resident as f64 / accounted as f64),
         number_of_functions: 0,
         number_of_libraries: 0,
         maxmemory: limit,

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use haystack_commands::protocol::{Reply, echoed, lowercase, unknown_subcommand, wrong_arity};
 use haystack_commands::table::{COMMANDS, Command};
 
+use super::settings::tracks_latency;
 use crate::connections::pool::Pool;
 use crate::connections::session::Session;
 use crate::connections::statistics::{LATENCY_BUCKETS, latency_bound_us};
@@ -37,6 +38,9 @@ pub(crate) fn latency(session: &Session, pool: &Pool, words: &[Bytes]) -> Result
         // `latency-monitor-threshold` is 0, with which Redis records no events either.
         (b"latest", []) | (b"history", [_]) => Ok(Reply::Array(Vec::new())),
         (b"reset", _) => Ok(Reply::Integer(0)),
+        (b"histogram", _) if !tracks_latency(pool) => {
+            Err(Reply::error("ERR latency tracking is off; run CONFIG SET latency-tracking yes"))
+        }
         (b"histogram", names) => {
             let user = session.user()?;
             user.check_right(user.reads_all(), "latency|histogram")?;

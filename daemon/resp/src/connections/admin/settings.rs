@@ -4,12 +4,13 @@ use bytes::Bytes;
 use haystack_commands::context::integer;
 use haystack_commands::glob;
 use haystack_commands::limits::{PATTERN_BYTES_MAX, SPARSE_COUNTER_BYTES_MAX};
-use haystack_commands::protocol::{Limit, OK, Reply, lowercase, unknown_subcommand, wrong_arity};
+use haystack_commands::protocol::{Limit, OK, Reply, SYNTAX, lowercase, unknown_subcommand, wrong_arity};
 use haystack_wire::database::Database;
 use haystack_wire::level::Feature;
 
 use super::info::reset_info;
 use super::policy::policy_name;
+use crate::connections::pool::Pool;
 use crate::connections::session::Session;
 use crate::connections::shared::Shared;
 use crate::connections::statistics::Setting;
@@ -37,6 +38,13 @@ const INERT_SETTINGS: [(&str, i64); 19] = [
     ("zset-max-ziplist-entries", 128),
     ("zset-max-ziplist-value", 64),
 ];
+
+const LATENCY_TRACKING: &str = "latency-tracking";
+
+/// Whether `LATENCY HISTOGRAM` answers. The metrics need the times in any case, so they are always recorded.
+pub(super) fn tracks_latency(pool: &Pool) -> bool {
+    pool.settings.read().get(LATENCY_TRACKING) != Some(&0)
+}
 
 fn unchangeable(name: &[u8]) -> Reply {
     Limit::Subcommand.error(if name == b"maxmemory-policy" {
@@ -68,7 +76,7 @@ fn settings(session: &Session, shared: &Shared) -> Vec<(&'static str, String)> {
         ("databases", databases.to_string()),
         ("hll-sparse-max-bytes", SPARSE_COUNTER_BYTES_MAX.to_string()),
         ("latency-monitor-threshold", "0".to_owned()),
-        ("latency-tracking", "yes".to_owned()),
+        (LATENCY_TRACKING, if tracks_latency(&shared.pool) { "yes" } else { "no" }.to_owned()),
         ("maxclients", shared.pool.connection_limit().count.to_string()),
         ("maxmemory", config.memory_limit.to_string()),
         ("maxmemory-policy", policy_name(session, &shared.pool).to_owned()),
@@ -111,6 +119,10 @@ pub(crate) fn config(session: &Session, shared: &Shared, words: &[Bytes]) -> Res
                         // These can erase the entries of all users.
                         user.check_right(user.reads_all(), "config|set")?;
                         of_slow_log.push(setting?);
+                    } else if name == LATENCY_TRACKING.as_bytes() {
+                        let is_on =
+                            ["no", "yes"].iter().position(|it| value.eq_ignore_ascii_case(it.as_bytes()));
+                        changes.push((LATENCY_TRACKING, is_on.ok_or(SYNTAX)? as i64));
                     } else {
                         let known = INERT_SETTINGS.iter().find(|it| it.0.as_bytes() == name);
                         changes.push((known.ok_or_else(|| unchangeable(&name))?.0, integer(value)?));

@@ -87,7 +87,7 @@ fn each_command_of_inspection_gives_a_true_value_or_an_error() {
     }
     let info = ask(redis, "INFO everything");
     assert!(!info.contains(r":\r\n"), "a field is empty: {info}");
-    for unmeasured in ["mem_fragmentation_ratio", "used_memory_lua", "master_replid", "latest_fork_usec"] {
+    for unmeasured in ["used_memory_lua", "master_replid", "latest_fork_usec"] {
         assert_eq!(field(&info, unmeasured), "absent");
     }
 }
@@ -109,6 +109,8 @@ fn latency_histograms_start_again_at_resetstat() {
         ask(redis, "GET a; GET b; LATENCY HISTOGRAM get GET nothing").starts_with("*2 $3 get *4 $5 calls :2")
     );
     check(redis, "CONFIG RESETSTAT; LATENCY HISTOGRAM get", "*0");
+    check(redis, "CONFIG SET latency-tracking no", "+OK");
+    assert!(ask(redis, "LATENCY HISTOGRAM").contains("latency tracking is off"));
 }
 
 #[test]
