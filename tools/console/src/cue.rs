@@ -6,18 +6,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::getpgrp;
-use rustix::termios::tcgetpgrp;
 use signal_hook::consts::SIGUSR1;
 
 use crate::clock::now;
+use crate::context::say;
 use crate::failure::Failure;
+use crate::meter::is_in_background;
 
 /// Waits for the request without blocking.
 pub struct Cue {
     has_signal: Arc<AtomicBool>,
     /// False once standard input has ended, which is no request.
     has_input: bool,
+    /// Until this is set, Enter on a terminal is taken for a stray key.
+    is_invited: bool,
     given: Option<Instant>,
 }
 
@@ -30,12 +32,19 @@ impl Cue {
         let has_signal = Arc::default();
         signal_hook::flag::register(SIGUSR1, Arc::clone(&has_signal)).map_err(crate::signals::failure)?;
         haystack_signals::take_over(&[SIGUSR1]);
-        Ok(Self { has_signal, has_input: true, given: None })
+        Ok(Self { has_signal, has_input: true, is_invited: false, given: None })
+    }
+
+    /// Notes that the operator is being asked for the cue.
+    pub fn invite(&mut self) {
+        self.given();
+        self.is_invited = true;
     }
 
     /// How to give the cue, as a clause.
     pub fn instruction(&self) -> String {
-        let enter = if io::stdin().is_terminal() && is_readable() { "press Enter or " } else { "" };
+        let enter =
+            if io::stdin().is_terminal() && !is_in_background(io::stdin()) { "press Enter or " } else { "" };
         format!("{enter}run `kill -USR1 {}`", std::process::id())
     }
 
@@ -52,7 +61,8 @@ impl Cue {
         let stdin = io::stdin();
         let is_waiting =
             || poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Some(&Timespec::default())) == Ok(1);
-        if !self.has_input || !is_readable() || !is_waiting() {
+        // A read would stop a background job with SIGTTIN.
+        if !self.has_input || is_in_background(&stdin) || !is_waiting() {
             return false;
         }
         let mut stdin = stdin.lock();
@@ -61,11 +71,10 @@ impl Cue {
         let length = input.len();
         stdin.consume(length);
         self.has_input = length > 0;
+        if has_line && !self.is_invited && stdin.is_terminal() {
+            say("not ready to finish yet; press Enter again when asked");
+            return false;
+        }
         has_line
     }
-}
-
-/// False for a background job of a terminal, which a read would stop with SIGTTIN.
-fn is_readable() -> bool {
-    !tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground != getpgrp())
 }

@@ -1,9 +1,12 @@
 //! Shows progress on standard error: a bar or a spinner on a terminal, and otherwise a periodic line.
 
 use std::io::{self, IsTerminal as _};
+use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use rustix::process::getpgrp;
+use rustix::termios::tcgetpgrp;
 
 use crate::clock::now;
 use crate::context::say;
@@ -11,6 +14,11 @@ use crate::context::say;
 const DRAW_PERIOD: Duration = Duration::from_millis(100);
 /// The interval between progress lines when standard error is not a terminal.
 pub const LINE_PERIOD: Duration = Duration::from_secs(10);
+
+/// Whether the stream is this process's terminal, and another job has it, such as the shell's prompt.
+pub(crate) fn is_in_background(stream: impl AsFd) -> bool {
+    tcgetpgrp(stream).is_ok_and(|foreground| foreground != getpgrp())
+}
 
 /// Shows progress until it is dropped.
 pub struct Meter {
@@ -22,7 +30,8 @@ impl Meter {
     /// A spinner with a text.
     #[expect(clippy::new_without_default, reason = "it draws on the terminal")]
     pub fn new() -> Self {
-        Self { bar: io::stderr().is_terminal().then(ProgressBar::new_spinner), shown: now() }
+        let can_draw = io::stderr().is_terminal() && !is_in_background(io::stderr());
+        Self { bar: can_draw.then(ProgressBar::new_spinner), shown: now() }
     }
 
     /// Draws `bar` with one of indicatif's templates.

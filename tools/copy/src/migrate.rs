@@ -97,6 +97,7 @@ pub fn migrate(direction: Direction, asked: &Migration, context: &Context) -> Re
     access.database = redis_database(direction, access.database, asked.db)?;
     let patience = access.patience;
     if asked.follow {
+        access.rights += &format!(" {}", feed::RIGHTS);
         access.patience = patience.min(FOLLOWER_SESSION_PATIENCE);
     }
     let remote = Remote::open(access)?;
@@ -107,11 +108,16 @@ pub fn migrate(direction: Direction, asked: &Migration, context: &Context) -> Re
         Direction::Import => transfer.prepare_import(&remote)?,
         Direction::Export => transfer.prepare_export(&remote)?,
     };
-    danger.filter(|_| !asked.yes).map_or(Ok(()), |danger| confirm(&danger))?;
-    crate::signals::stop_after_cleanup()?;
+    let begin = |danger: Option<String>| {
+        danger.filter(|_| !asked.yes).map_or(Ok(()), |danger| confirm(&danger))?;
+        crate::signals::stop_after_cleanup()
+    };
     let result = if asked.follow {
-        Follower::new(&mut transfer, remote, patience)?.run()
+        let mut follower = Follower::new(&mut transfer, remote, patience)?;
+        begin(danger.or(follower.danger()?))?;
+        follower.run()
     } else {
+        begin(danger)?;
         copy_once(direction, &mut transfer, &remote)
     };
     let report = transfer.finish(result.err());

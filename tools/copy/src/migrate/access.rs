@@ -26,6 +26,8 @@ pub(super) struct Access {
     pub(super) tls: Option<Tls>,
     /// The arguments of `AUTH`, to be tried in order.
     pub(super) logins: Vec<Vec<Vec<u8>>>,
+    /// The ACL rules that the user needs.
+    pub(super) rights: String,
     pub(super) timeout: Duration,
     /// How long to try to reconnect.
     pub(super) patience: Duration,
@@ -53,7 +55,16 @@ impl Access {
         let timeout = context.timeout;
         let patience = context.limit.unwrap_or(DEFAULT_PATIENCE);
         let database = asked.number.or(url.database);
-        Ok(Self { direction, address, database, tls, logins, timeout, patience })
+        Ok(Self {
+            direction,
+            address,
+            database,
+            tls,
+            logins,
+            rights: direction.rights().to_owned(),
+            timeout,
+            patience,
+        })
     }
 }
 
@@ -73,6 +84,9 @@ fn parse(direction: Direction, text: &str) -> Result<Url, Failure> {
              on it first. For a dump, use `haystackctl load`",
             "`export` needs the redis:// URL of a running server. To write a file, use `haystackctl dump` or `backup`",
         ))),
+        Err(error) if text.ends_with(".rdb") && !text.contains([':', '@']) => {
+            Err(Failure::usage(format!("cannot read {text}: {error}")))
+        }
         Err(_) => Url::parse(text),
     }
 }

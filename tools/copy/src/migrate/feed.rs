@@ -4,13 +4,13 @@
 //! its messages. The feed either holds the name of every key that has changed since it began, or it has a *gap*. A gap
 //! is final: the caller must begin a new feed, and then compare all keys.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use redis::{FromRedisValue as _, InfoDict, RedisError, RedisResult, Value, cmd};
+use redis::{FromRedisValue as _, RedisError, RedisResult, Value, cmd};
 
 use super::link::Link;
 use super::server::Endpoint;
@@ -19,7 +19,7 @@ use crate::failure::{Exit, Failure};
 
 const CHANNEL: &str = "__redis__:invalidate";
 /// The ACL rules that the feed needs.
-const RIGHTS: &str = "+client|id +client|tracking +subscribe +ping &__redis__:invalidate";
+pub(super) const RIGHTS: &str = "+client|id +client|tracking +subscribe +ping &__redis__:invalidate";
 /// The most memory of the changed names.
 const NAMES_BYTES_MAX: usize = 48 << 20;
 /// The memory that a name takes in a collection, beyond its bytes.
@@ -33,9 +33,12 @@ const QUIET_MAX: Duration = Duration::from_secs(3);
 /// How long a silence between two changes is remembered.
 const SILENCE_MEMORY: Duration = Duration::from_secs(30);
 
+/// How many messages have named each key.
+pub(super) type Mentions = HashMap<Bytes, u64>;
+
 #[derive(Default)]
 struct State {
-    names: HashSet<Bytes>,
+    names: Mentions,
     bytes: usize,
     /// Why names are missing.
     gap: Option<String>,
@@ -54,7 +57,9 @@ impl State {
             if self.bytes + bytes > NAMES_BYTES_MAX {
                 return self.note_gap("keys have changed faster than they were copied".to_owned());
             }
-            self.bytes += if self.names.insert(name) { bytes } else { 0 };
+            let mentions = self.names.entry(name).or_default();
+            self.bytes += if *mentions == 0 { bytes } else { 0 };
+            *mentions += 1;
         }
         let silence = self.last_change.replace(now).map_or(Duration::ZERO, |last| now - last);
         let is_record = |(longest, at)| silence >= longest || now - at > SILENCE_MEMORY;
@@ -139,10 +144,8 @@ impl Feed {
     pub(super) fn subscribe(&self, endpoint: &Endpoint, prefix: &[u8]) -> Result<Option<String>, Failure> {
         let failed = |error: RedisError| endpoint.failure(&error);
         let mut link = Link::open(&endpoint.address, &endpoint.access).map_err(failed)?;
-        let info = link.query(&cmd("INFO")).and_then(|info| Ok(InfoDict::from_redis_value(info)?));
-        let run_id = info.map_err(failed)?.get("run_id");
+        let run_id = link.info().map_err(failed)?.get("run_id");
         track(&mut link, prefix).map_err(|error| match error.code() {
-            Some("NOPERM") => endpoint.refusal(format!("{error}. For --follow, grant the user `{RIGHTS}`")),
             Some("ERR") => cannot_follow(endpoint, &format!("it refuses CLIENT TRACKING ({error})")),
             _ => failed(error),
         })?;
@@ -173,11 +176,11 @@ impl Feed {
     }
 
     /// Removes the names so far. Read their keys only afterwards: a change that the read misses then adds its name again.
-    pub(super) fn take(&self) -> Result<Vec<Bytes>, Failure> {
+    pub(super) fn take(&self) -> Result<Mentions, Failure> {
         let mut state = self.0.lock();
         state.check()?;
         state.bytes = 0;
-        Ok(Vec::from_iter(std::mem::take(&mut state.names)))
+        Ok(std::mem::take(&mut state.names))
     }
 
     /// Fails if the feed has a gap.

@@ -1,6 +1,6 @@
 //! Reads the cluster's changes and sizes up to the present. Unlike the client's watcher, it knows when it has seen all.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
@@ -8,39 +8,61 @@ use haystack_client::{Connection, Error, SlotRange, Usage, Version, Wait};
 use haystack_wire::database::{DRAFT_PREFIX, Database};
 use haystack_wire::ids::{HistoryId, LogIndex, Slot};
 use haystack_wire::message::data::{Event, Pattern, Query, Response};
+use haystack_wire::message::directory::Partition;
 use haystack_wire::slot::slot_of;
 
 use super::databases::Size;
 use crate::clock::Limit;
 
-/// A position in the log of each partition. An entry holds from its slot up to the next entry's, since a position is
-/// valid in both halves of a split.
-#[derive(Clone, Default)]
-pub(super) struct Positions(BTreeMap<Slot, (HistoryId, LogIndex)>);
+/// A position in the log of a partition.
+type Position = (HistoryId, LogIndex);
 
-impl Positions {
-    fn of(&self, slot: Slot) -> Option<(HistoryId, LogIndex)> {
-        self.0.range(..=slot).next_back().map(|(_, position)| *position)
-    }
-
-    /// Whether the write that gave `key` this version lies before the position.
-    pub(super) fn follows(&self, key: &[u8], version: Version) -> bool {
-        self.of(slot_of(key)).is_some_and(|(_, index)| version.index < index)
-    }
-}
-
-pub(super) struct History {
+#[derive(Clone)]
+struct Watch {
     pattern: Pattern,
-    /// Where the changes that have not been read begin.
-    pub(super) positions: Positions,
+    /// Where the changes that have not been read begin. An entry holds from its slot up to the next entry's, since a
+    /// position is valid in both halves of a split.
+    positions: BTreeMap<Slot, Position>,
 }
+
+impl Watch {
+    fn position(&self, slot: Slot) -> Option<Position> {
+        self.positions.range(..=slot).next_back().map(|(_, position)| *position)
+    }
+}
+
+/// The progress of one watch in one partition. It has no position until the partition records its changes.
+struct Cursor<'a> {
+    watch: usize,
+    partition: &'a Partition,
+    position: Option<Position>,
+}
+
+impl Cursor<'_> {
+    fn history(&self) -> HistoryId {
+        self.position.map_or(self.partition.history, |(history, _)| history)
+    }
+}
+
+/// No key matches two of the watches.
+#[derive(Clone)]
+pub(super) struct History(Vec<Watch>);
 
 impl History {
-    /// Makes the cluster record the changes of the stored keys with this prefix.
-    pub(super) fn begin(connection: &mut Connection, prefix: Bytes) -> Result<Self, Error> {
-        let mut history = Self { pattern: Pattern::Prefix(prefix), positions: Positions::default() };
+    /// Makes the cluster record the changes of the stored keys that have one of these prefixes.
+    pub(super) fn begin(connection: &mut Connection, prefixes: BTreeSet<Bytes>) -> Result<Self, Error> {
+        let mut prefixes = Vec::from_iter(prefixes);
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        let watch = |prefix| Watch { pattern: Pattern::Prefix(prefix), positions: BTreeMap::new() };
+        let mut history = Self(prefixes.into_iter().map(watch).collect());
         history.read(connection, drop)?;
         Ok(history)
+    }
+
+    /// Whether the write that gave `key` this version precedes the changes that have not been read.
+    pub(super) fn has_passed(&self, key: &[u8], version: Version) -> bool {
+        let watch = self.0.iter().find(|watch| watch.pattern.matches(key));
+        watch.and_then(|it| it.position(slot_of(key))).is_some_and(|(_, index)| version.index < index)
     }
 
     /// Shows the changes that were applied before this call to `visit`, each once. Returns false if the cluster no longer
@@ -61,54 +83,74 @@ impl History {
         visit: &mut impl FnMut(Event),
         is_complete: &mut bool,
     ) -> Result<(), Error> {
-        let mut partitions = connection.map()?.partitions;
-        partitions.retain(|it| self.pattern.slot().is_none_or(|slot| contains(it.slots(), slot)));
-        // The upper half of a split must take its position before the lower half advances.
-        let mut cursors = Vec::from_iter(partitions.iter().map(|it| (it, self.positions.of(it.first))));
-        self.positions.0.extend(cursors.iter().filter_map(|(it, position)| Some((it.first, (*position)?))));
-        // A deposed leader may answer a watch. A linearizable read, here of no key, tells how far the log has come.
-        let prefix = Bytes::from(format!("{DRAFT_PREFIX}-"));
-        let list =
-            |slots| Query::List { slots, prefix: prefix.clone(), after: None, limit: 1, values: false };
-        let mut ends = HashMap::new();
-        for (it, response) in
-            partitions.iter().zip(ask_all(connection, partitions.iter().map(|it| list(it.slots())))?)
-        {
-            let Response::Page { at, .. } = response else { return Err(unexpected(&response)) };
-            ends.insert(it.first, at);
-        }
+        let partitions = connection.map()?.partitions;
+        let mut cursors = self.cursors(&partitions);
+        // A deposed leader may answer a watch, so only a linearizable read tells where the present is.
+        let ends = log_ends(connection, cursors.iter().map(|cursor| cursor.partition))?;
         let mut limit = Limit::of(connection.timeout());
         while !cursors.is_empty() {
-            let watches = cursors.iter().map(|(partition, position)| Query::Watch {
-                slots: partition.slots(),
-                history: position.map_or(partition.history, |(history, _)| history),
-                pattern: self.pattern.clone(),
-                from: position.map(|(_, index)| index),
+            let queries = cursors.iter().map(|cursor| Query::Watch {
+                slots: cursor.partition.slots(),
+                history: cursor.history(),
+                pattern: self.0[cursor.watch].pattern.clone(),
+                from: cursor.position.map(|(_, index)| index),
                 wait_ms: 0,
             });
-            let responses = ask_all(connection, watches)?;
-            for ((partition, position), response) in cursors.iter_mut().zip(responses) {
+            let responses = ask_all(connection, queries)?;
+            for (cursor, response) in cursors.iter_mut().zip(responses) {
                 match response {
                     Response::Changes { next, events } => {
-                        let is_own = |event: &Event| contains(partition.slots(), slot_of(&event.key));
+                        let is_own = |event: &Event| contains(cursor.partition.slots(), slot_of(&event.key));
                         events.into_iter().filter(is_own).for_each(&mut *visit);
-                        let advanced = (position.map_or(partition.history, |(history, _)| history), next);
-                        if position.replace(advanced) != Some(advanced) {
+                        let advanced = (cursor.history(), next);
+                        if cursor.position.replace(advanced) != Some(advanced) {
                             limit = Limit::of(connection.timeout());
                         }
-                        self.positions.0.insert(partition.first, advanced);
+                        self.0[cursor.watch].positions.insert(cursor.partition.first, advanced);
                     }
-                    Response::HistoryLost => *is_complete &= position.take().is_none(),
+                    Response::HistoryLost => *is_complete &= cursor.position.take().is_none(),
                     other => return Err(unexpected(&other)),
                 }
             }
-            cursors.retain(|(it, position)| position.is_none_or(|(_, index)| index < ends[&it.first]));
+            cursors.retain(|it| it.position.is_none_or(|(_, index)| index < ends[&it.partition.first]));
             if limit.left().is_zero() {
                 return Err(Error::Timeout(Wait::Daemon));
             }
         }
         Ok(())
     }
+
+    /// A cursor for each watch in each partition that can have its keys.
+    fn cursors<'a>(&mut self, partitions: &'a [Partition]) -> Vec<Cursor<'a>> {
+        let mut cursors = Vec::new();
+        for (index, watch) in self.0.iter_mut().enumerate() {
+            let slot = watch.pattern.slot();
+            for partition in partitions.iter().filter(|it| slot.is_none_or(|slot| contains(it.slots(), slot)))
+            {
+                let position = watch.position(partition.first);
+                // The upper half of a split must take its position before the lower half advances.
+                watch.positions.extend(position.map(|position| (partition.first, position)));
+                cursors.push(Cursor { watch: index, partition, position });
+            }
+        }
+        cursors
+    }
+}
+
+/// How far each partition has applied its log, by its first slot.
+fn log_ends<'a>(
+    connection: &mut Connection,
+    partitions: impl Iterator<Item = &'a Partition>,
+) -> Result<BTreeMap<Slot, LogIndex>, Error> {
+    let ranges = BTreeMap::from_iter(partitions.map(|it| (it.first, it.slots())));
+    // No key has this prefix.
+    let prefix = Bytes::from(format!("{DRAFT_PREFIX}-"));
+    let list = |&slots| Query::List { slots, prefix: prefix.clone(), after: None, limit: 1, values: false };
+    let end = |(first, response): (&Slot, Response)| match response {
+        Response::Page { at, .. } => Ok((*first, at)),
+        other => Err(unexpected(&other)),
+    };
+    ranges.keys().zip(ask_all(connection, ranges.values().map(list))?).map(end).collect()
 }
 
 /// The present size of each database.

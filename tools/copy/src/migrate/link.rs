@@ -5,11 +5,12 @@ use std::net::{TcpStream, ToSocketAddrs as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use redis::{Cmd, Parser, RedisResult, Value, cmd};
+use redis::{Cmd, FromRedisValue as _, InfoDict, Parser, RedisResult, Value, cmd};
 use rustls::StreamOwned;
 
 use super::access::Access;
 use super::url::Address;
+use crate::signals::has_stop_signal;
 
 /// Errors that concern the whole server rather than one key, and that pass by themselves.
 pub(super) const TRANSIENT_CODES: [&str; 8] =
@@ -17,6 +18,21 @@ pub(super) const TRANSIENT_CODES: [&str; 8] =
 
 trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
+
+/// Repeats a read that a signal has interrupted. The kernel does not, on a socket with a timeout (signal(7)), and the
+/// parser would give up the connection.
+struct Resuming<R>(R);
+
+impl<R: Read> Read for Resuming<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.0.read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted && !has_stop_signal() => {}
+                result => return result,
+            }
+        }
+    }
+}
 
 pub(super) struct Link {
     stream: Box<dyn Stream>,
@@ -26,9 +42,14 @@ pub(super) struct Link {
 impl Link {
     /// Connects and logs in.
     pub(super) fn open(address: &Address, access: &Access) -> RedisResult<Self> {
-        let timeout = Some(access.timeout);
+        Self::open_within(address, access, access.timeout)
+    }
+
+    /// Like [`Self::open`], with another limit for each wait.
+    pub(super) fn open_within(address: &Address, access: &Access, limit: Duration) -> RedisResult<Self> {
+        let timeout = Some(limit);
         let (mut stream, host): (Box<dyn Stream>, _) = match address {
-            Address::Tcp(host, port) => (Box::new(connect(host, *port, access.timeout)?), &**host),
+            Address::Tcp(host, port) => (Box::new(connect(host, *port, limit)?), &**host),
             Address::Unix(path) => {
                 let socket = UnixStream::connect(path)?;
                 socket.set_read_timeout(timeout).and_then(|()| socket.set_write_timeout(timeout))?;
@@ -62,6 +83,10 @@ impl Link {
         self.exchange(&command.get_packed_command(), 1)?.remove(0).extract_error()
     }
 
+    pub(super) fn info(&mut self) -> RedisResult<InfoDict> {
+        Ok(InfoDict::from_redis_value(self.query(&cmd("INFO"))?)?)
+    }
+
     /// Sends a pipeline of `count` commands. After an error, the connection must not be used again.
     pub(super) fn exchange(&mut self, packed: &[u8], count: usize) -> RedisResult<Vec<Value>> {
         self.send(packed)?;
@@ -74,7 +99,7 @@ impl Link {
 
     /// Waits for one reply or message. An error reply that concerns the whole server is an error.
     pub(super) fn receive(&mut self) -> RedisResult<Value> {
-        match self.parser.parse_value(&mut self.stream)? {
+        match self.parser.parse_value(Resuming(&mut self.stream))? {
             Value::ServerError(error)
                 if error.code() == "NOAUTH" || TRANSIENT_CODES.contains(&error.code()) =>
             {

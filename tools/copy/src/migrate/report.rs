@@ -202,6 +202,8 @@ pub(super) struct Report {
     pub(super) elapsed: Duration,
     /// Whether the destination may have changed in ways that the counts do not show.
     pub(super) is_uncertain: bool,
+    /// Whether the command is `import --follow`.
+    pub(super) follows: bool,
     /// Whether applications may have begun to use the destination, so that another import would destroy their writes.
     pub(super) may_be_live: bool,
     /// For a follower that has finished, the time since its cue.
@@ -351,12 +353,14 @@ impl Report {
         match &self.stop {
             Some(stop) if self.may_be_live => format!(
                 "{text}\nthe import has STOPPED: {}\nIf applications already use the cluster, do NOT import again: that \
-                 would overwrite their writes. Otherwise, keep them away from it, and import again with --mirror",
+                 would overwrite their writes. `import` without --follow and --mirror adds only the missing keys, and names \
+                 those that differ. If they do not, keep other clients away, and import again with --mirror",
                 stop.message
             ),
             Some(stop) => format!(
-                "{text}\nthe {verb} is NOT complete: {}\nRun the same command again to continue",
-                stop.message
+                "{text}\nthe {verb} is NOT complete: {}\nRun the same command again{} to continue",
+                stop.message,
+                if self.follows { ", with --mirror," } else { "" }
             ),
             None if self.problems.is_empty() => match self.pause.map(|pause| pause.as_secs_f64()) {
                 Some(pause) => format!(

@@ -121,7 +121,7 @@ impl Endpoint {
             Some("NOAUTH") => {
                 (Exit::Refused, "it needs a password. Use --password-file, $REDISCLI_AUTH or the URL".to_owned())
             }
-            Some("NOPERM") => (Exit::Refused, format!("{text}. Grant the user `{}`", direction.rights())),
+            Some("NOPERM") => (Exit::Refused, format!("{text}. Grant the user `{}`", self.access.rights)),
             Some("OOM") => (Exit::Refused, "its memory is full. Raise its `maxmemory`".to_owned()),
             Some(_) => (Exit::Refused, format!("it answered: {detail}")),
             None if error.is_timeout() => (
@@ -282,7 +282,7 @@ impl Server {
     /// Connects to a server that has all its data, and selects the database.
     fn open(&mut self) -> RedisResult<Link> {
         let mut link = Link::open(&self.endpoint.address, &self.endpoint.access)?;
-        self.facts = InfoDict::from_redis_value(link.query(&cmd("INFO"))?)?;
+        self.facts = link.info()?;
         let unready = |code: &str, why: &str| Err(redis::make_extension_error(code.into(), Some(why.into())));
         if self.is("loading", "1") {
             return unready("LOADING", "it is loading its data");

@@ -6,12 +6,16 @@ use redis::{InfoDict, cmd};
 
 use super::databases::{self, Size};
 use super::server::Server;
+use super::url::Address;
 use crate::failure::Failure;
 
 /// The stream commands that change nothing, or whose changes the feed reports. Any other command that begins with `x`
 /// counts as an unreported change of a stream, so that those of future releases do too.
 const TRACKED_STREAM_COMMANDS: [&str; 9] =
     ["xadd", "xdel", "xinfo", "xlen", "xpending", "xrange", "xread", "xrevrange", "xtrim"];
+
+/// A replica reports to its primary once a second.
+const LAG_SECONDS_MAX: u64 = 2;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Calls {
@@ -25,8 +29,11 @@ pub(super) struct Sample {
     pub(super) run_id: Option<String>,
     pub(super) is_replica: bool,
     pub(super) sizes: BTreeMap<u32, Size>,
+    pub(super) clients: u64,
+    /// The replicas that keep up with this server.
+    pub(super) replicas: Vec<Address>,
     expired: u64,
-    evicted: u64,
+    pub(super) evicted: u64,
     /// By command, or by `command|subcommand` since Redis 7.
     calls: BTreeMap<String, Calls>,
 }
@@ -46,7 +53,16 @@ impl Sample {
                 Calls { all: field("calls=")?, failed: field("failed_calls=").unwrap_or(0) },
             ))
         });
+        let replicas = text.lines().filter_map(|line| {
+            let fields = line.strip_prefix("slave")?.split_once(':')?.1;
+            let host = fields.split(',').find_map(|field| field.strip_prefix("ip="))?;
+            let port = databases::field(fields, "port=")?.try_into().ok()?;
+            (databases::field(fields, "lag=")? <= LAG_SECONDS_MAX)
+                .then(|| Address::Tcp(host.to_owned(), port))
+        });
         Self {
+            clients: info.get("connected_clients").unwrap_or(0),
+            replicas: replicas.collect(),
             run_id: info.get("run_id"),
             is_replica: info.get::<String>("role").is_some_and(|role| role != "master"),
             sizes: databases::sizes(text),
@@ -87,8 +103,18 @@ impl Survey {
         self.0[node].sizes.get(&database).copied().unwrap_or_default()
     }
 
-    pub(super) fn expired(&self) -> u64 {
-        self.0.iter().map(|sample| sample.expired).sum()
+    /// The most databases with keys on one server.
+    pub(super) fn databases(&self) -> usize {
+        self.0.iter().map(|sample| sample.sizes.len()).max().unwrap_or(0)
+    }
+
+    /// The most keys that the feed can have named although no client has changed their contents.
+    pub(super) fn harmless_changes(&self) -> u64 {
+        self.0.iter().map(|sample| sample.expired).sum::<u64>() + self.evicted() + self.pfcounts()
+    }
+
+    pub(super) fn pfcounts(&self) -> u64 {
+        self.calls(|name| name == "pfcount").map(|calls| calls.all).sum()
     }
 
     pub(super) fn evicted(&self) -> u64 {

@@ -42,8 +42,10 @@ use streams::Streams;
 const ROUND_PERIOD: Duration = Duration::from_millis(100);
 /// How often the cue is checked in that pause.
 const CUE_PERIOD: Duration = Duration::from_millis(10);
-/// The most passes that may begin after the cue, since the applications wait for them.
-const LATE_PASSES_MAX: u32 = 2;
+/// The most passes in a row that may end without the follower becoming ready, or finishing.
+const PASSES_MAX: u32 = 5;
+/// The size of a small store can halve in ordinary use.
+const FEW_KEYS: u64 = 100;
 
 pub(in super::super) struct Follower<'t, 'a> {
     transfer: &'t mut Transfer<'a>,
@@ -66,6 +68,8 @@ pub(in super::super) struct Follower<'t, 'a> {
     used: BTreeSet<Database>,
     /// The shorter time of the latest two rounds.
     round_time: Duration,
+    /// The passes that have begun since the follower was last ready.
+    passes: u32,
 }
 
 impl<'t, 'a> Follower<'t, 'a> {
@@ -91,6 +95,7 @@ impl<'t, 'a> Follower<'t, 'a> {
                 )?;
             }
         }
+        transfer.report.follows = true;
         Ok(Self {
             transfer,
             source,
@@ -105,13 +110,30 @@ impl<'t, 'a> Follower<'t, 'a> {
             shown: BTreeSet::new(),
             used: BTreeSet::new(),
             round_time: Duration::ZERO,
+            passes: 0,
         })
+    }
+
+    /// A warning if the source has far fewer keys than the cluster, as after it has lost its data.
+    pub(in super::super) fn danger(&mut self) -> Result<Option<String>, Failure> {
+        let sizes = self.transfer.cluster_counts()?;
+        let databases = BTreeSet::from_iter(self.source.lanes.iter().map(|lane| lane.database));
+        let ours: u64 = databases.iter().filter_map(|it| sizes.get(it)).map(|size| size.keys).sum();
+        let theirs = self.source.keys();
+        // Neither side counts the keys of a prefix.
+        Ok((self.transfer.prefix.is_empty() && ours > 2 * theirs + FEW_KEYS).then(|| {
+            format!(
+                "{} has {}, so --mirror would delete most of the cluster's {ours}. Check that it has lost no data",
+                self.source.remote.name,
+                count(theirs, "key")
+            )
+        }))
     }
 
     /// Follows the source until the cue, and then completes the copy.
     pub(in super::super) fn run(mut self) -> Result<(), Failure> {
-        let mut late_passes = 0;
         loop {
+            self.passes += 1;
             let Err(failure) = self.pass().and_then(|()| self.follow()).and_then(|()| self.finish()) else {
                 return Ok(());
             };
@@ -119,10 +141,12 @@ impl<'t, 'a> Follower<'t, 'a> {
             let is_final =
                 self.transfer.report.may_be_live || failure.exit == Exit::Unknown || has_stop_signal();
             let reason = if is_final { None } else { self.source.interruption() };
-            late_passes += u32::from(self.cue.given().is_some());
-            let Some(reason) = reason.filter(|_| late_passes <= LATE_PASSES_MAX) else {
-                self.report_problems();
-                return Err(failure);
+            let reason = match reason {
+                Some(reason) if self.passes < PASSES_MAX => reason,
+                reason => {
+                    self.report_problems();
+                    return Err(reason.map_or(failure, |reason| too_many_passes(&reason)));
+                }
             };
             self.transfer.status = None;
             self.transfer.meter.say(&format!("{reason}; comparing all keys again"));
@@ -135,8 +159,7 @@ impl<'t, 'a> Follower<'t, 'a> {
     /// Makes every key equal that the feed does not name.
     fn pass(&mut self) -> Result<(), Failure> {
         let lanes = self.source.lanes.clone();
-        self.transfer.report.total =
-            lanes.iter().map(|it| self.source.survey.size(it.node, it.number).keys).sum();
+        self.transfer.report.total = self.source.keys();
         let keys = count(self.transfer.report.total, "key");
         let name = &self.source.remote.name;
         self.transfer.meter.say(&format!("importing about {keys} from {name}; its writers can keep running"));
@@ -189,19 +212,20 @@ impl<'t, 'a> Follower<'t, 'a> {
 
     /// Deletes the keys that only the cluster has.
     fn delete_extra(&mut self, server: &mut Server, lane: Lane) -> Result<(), Failure> {
-        let mut extra = Spool::new();
+        // The listing is spooled first, because the slow part must be able to copy changed keys.
+        let mut listed = Spool::new();
         let shard = self.source.remote.shard(lane.node, lane.number);
         self.transfer.list_cluster(&shard, lane.database, |transfer, entries| {
-            let found = server.look_up(entries.iter().map(|entry| name_of(&entry.key)).collect())?;
-            self.guard.check(transfer)?;
-            transfer
-                .remember(&mut extra, found.into_iter().filter(|it| it.1 != Presence::Present).map(|it| it.0))
+            transfer.remember(&mut listed, entries.iter().map(|entry| name_of(&entry.key)))
         })?;
         let context = self.transfer.context;
         let failed = |error| context.failure(&error, false);
-        for batch in extra.batches().map_err(failed)? {
+        for batch in listed.batches().map_err(failed)? {
             let names = Vec::from_iter(batch.map_err(failed)?.into_iter().map(|record| record.key));
-            self.copy(server, lane.database, &names)?;
+            let found = server.look_up(names)?.into_iter();
+            let extra = Vec::from_iter(found.filter(|it| it.1 != Presence::Present).map(|it| it.0));
+            self.copy(server, lane.database, &extra)?;
+            self.transfer.progress(&[])?;
             self.keep_up()?;
         }
         Ok(())
@@ -236,6 +260,8 @@ impl<'t, 'a> Follower<'t, 'a> {
             // The first rounds copy what has changed during the pass, and get shorter.
             if !is_ready && (time <= ROUND_PERIOD || time >= previous) {
                 is_ready = true;
+                self.passes = 0;
+                self.cue.invite();
                 self.transfer.meter.say(&format!(
                     "ready: following the changes; {expected}. To finish, stop the source's writers, and {}",
                     self.cue.instruction()
@@ -253,7 +279,7 @@ impl<'t, 'a> Follower<'t, 'a> {
     }
 
     fn round(&mut self) -> Result<(), Failure> {
-        let names = self.backlog.admit(self.source.feed.take()?, now());
+        let names = self.backlog.admit(self.source.feed.take()?.into_keys().collect(), now());
         self.copy_named(names)?;
         self.guard_cluster()
     }
@@ -355,6 +381,14 @@ impl<'t, 'a> Follower<'t, 'a> {
             self.transfer.report.add(database, &database.key(name), problem.clone());
         }
     }
+}
+
+fn too_many_passes(reason: &str) -> Failure {
+    let message = format!(
+        "the copy was disturbed {PASSES_MAX} times in a row, last because {reason}. Prevent that, or stop the source's \
+         writers and import with --mirror alone"
+    );
+    Failure::new(Exit::No, message)
 }
 
 fn needs_mirror(database: Database) -> Failure {

@@ -3,7 +3,7 @@
 //! A read that meets a write can mix old and new elements. That is harmless, because the write also names the key in the
 //! feed, and no application uses the cluster yet.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use haystack_client::{Condition, Op, Txn, Version};
@@ -38,8 +38,7 @@ impl Follower<'_, '_> {
     ) -> Result<Vec<Bytes>, Failure> {
         let reader = self.transfer.reader(database);
         let valid = names.iter().filter(|name| reader.check_name(name).is_ok());
-        let copies =
-            self.read_copies(&reader, &Vec::from_iter(valid.map(|name| database.key(name))), false)?;
+        let copies = self.read_copies(&reader, &Vec::from_iter(valid.map(|name| database.key(name))))?;
         let mut originals = Digests::new();
         let mut failed = HashSet::new();
         reader.read(server, &Vec::from_iter(copies.keys().map(name_of)), |Batch { records, problems }| {
@@ -51,7 +50,7 @@ impl Follower<'_, '_> {
         for name in names {
             let key = database.key(name);
             match originals.get(&key).zip(copies.get(&key)) {
-                Some((original, copy))
+                Some((original, (copy, _)))
                     if !failed.contains(&key) && is_current(original, copy, server.features()) =>
                 {
                     self.transfer.report.verified += 1;
@@ -78,7 +77,7 @@ impl Follower<'_, '_> {
             self.streams.forget(database, name);
         }
         let mut originals = Digests::new();
-        let mut weights = HashMap::<Bytes, u64>::new();
+        let mut weights = BTreeMap::<Bytes, u64>::new();
         let mut stored = Stored::default();
         reader.read(server, names, |Batch { records, problems }| {
             stored.problems.extend(problems);
@@ -95,22 +94,9 @@ impl Follower<'_, '_> {
         // A draft remains if its key vanished, or has an element that is too large.
         self.transfer.writer.discard_drafts(&mut self.transfer.connection);
 
-        let copies = self.read_copies(&reader, &stored.written, true)?;
-        let now_ms = reader.elapsed_ms();
-        let tolerance_ms = EXPIRY_TOLERANCE_MS + now_ms - begun_ms;
-        for key in &stored.written {
-            let original = &originals[key];
-            self.streams.note(database, &name_of(key), original, server.features())?;
-            match difference(Some(original), copies.get(key), now_ms, tolerance_ms, server.features()) {
-                None => self.transfer.report.verified += 1,
-                Some(_) if !copies.contains_key(key) && self.was_evicted(key, original)? => {
-                    self.transfer.report.add_evicted(key);
-                }
-                Some(detail) => stored.problems.push((key.clone(), Cause::Changed.with(detail))),
-            }
-        }
+        self.verify(server, &reader, &originals, begun_ms, &mut stored)?;
 
-        let mut problems = HashMap::new();
+        let mut problems = BTreeMap::new();
         // The first problem of a key is the cause of any others.
         problems.extend(stored.problems.into_iter().rev());
         let written = HashSet::<&Bytes>::from_iter(&stored.written);
@@ -130,13 +116,49 @@ impl Follower<'_, '_> {
         Ok(())
     }
 
+    /// Reads the written keys back, and compares them with what was read from the source since `begun_ms`.
+    fn verify(
+        &mut self,
+        server: &Server,
+        reader: &Reader,
+        originals: &Digests,
+        begun_ms: u64,
+        stored: &mut Stored,
+    ) -> Result<(), Failure> {
+        if stored.written.is_empty() {
+            return Ok(());
+        }
+        // If the guard has missed these writes, it must learn so before it is told their versions.
+        self.guard.check(self.transfer)?;
+        let copies = self.read_copies(reader, &stored.written)?;
+        let now_ms = reader.elapsed_ms();
+        let tolerance_ms = EXPIRY_TOLERANCE_MS + now_ms - begun_ms;
+        for key in &stored.written {
+            let original = &originals[key];
+            let copy = copies.get(key);
+            self.streams.note(reader.database, &name_of(key), original, server.features())?;
+            match difference(Some(original), copy.map(|it| &it.0), now_ms, tolerance_ms, server.features()) {
+                None => {
+                    self.transfer.report.verified += 1;
+                    copy.into_iter().for_each(|(_, version)| self.guard.confirm(key, *version));
+                }
+                Some(_) if copy.is_none() && self.was_evicted(key, original)? => {
+                    self.transfer.report.add_evicted(key)
+                }
+                Some(detail) => stored.problems.push((key.clone(), Cause::Changed.with(detail))),
+            }
+        }
+        Ok(())
+    }
+
     /// Writes records, unless their keys have changed since the guard's check.
     fn replace(&mut self, reader: &Reader, records: &[Record], stored: &mut Stored) -> Result<(), Failure> {
         let keys = Vec::from_iter(records.iter().map(|record| record.key.clone()));
-        let tests =
-            self.versions(&keys)?.into_iter().map(|version| version.map_or(Test::Absent, Test::Version));
+        let versions = self.versions(&keys)?;
+        self.guard
+            .permit(self.transfer, keys.iter().zip(&versions).filter_map(|(key, it)| Some((key, (*it)?))))?;
+        let tests = versions.into_iter().map(|version| version.map_or(Test::Absent, Test::Version));
         self.transfer.writer.conditions = keys.into_iter().zip(tests).collect();
-        self.guard.check(self.transfer)?;
         self.used.insert(reader.database);
         let earlier = stored.written.len();
         let result = self.transfer.store(reader, records, stored);
@@ -152,7 +174,7 @@ impl Follower<'_, '_> {
         server: &mut Server,
         reader: &Reader,
         names: Vec<Bytes>,
-        problems: &mut HashMap<Bytes, Problem>,
+        problems: &mut BTreeMap<Bytes, Problem>,
     ) -> Result<(), Failure> {
         let database = reader.database;
         let valid = names.iter().filter(|name| reader.check_name(name).is_ok());
@@ -172,7 +194,7 @@ impl Follower<'_, '_> {
             }
         }
         for keys in self.transfer.deletion_batches(obsolete)? {
-            self.guard.check(self.transfer)?;
+            self.guard.permit(self.transfer, keys.iter().map(|key| (key, versions[key])))?;
             let txn: Txn = keys.iter().map(Op::delete).collect();
             let txn = keys.iter().fold(txn, |txn, key| txn.when(Condition::version(key, versions[key])));
             let outcome = self.transfer.client.txn(txn);
@@ -191,23 +213,16 @@ impl Follower<'_, '_> {
         versions.map_err(|error| self.transfer.context.failure(&error, false))
     }
 
-    /// Reads keys of the cluster. `is_read_back` if the follower has just written them.
+    /// The digest and the version of each key that the cluster has.
     fn read_copies(
         &mut self,
         reader: &Reader,
         keys: &[Bytes],
-        is_read_back: bool,
-    ) -> Result<Digests, Failure> {
-        if is_read_back && !keys.is_empty() {
-            // If the guard has missed these writes, it must learn so before it is told their versions.
-            self.guard.check(self.transfer)?;
-        }
-        let mut copies = Digests::new();
+    ) -> Result<HashMap<Bytes, (Digest, Version)>, Failure> {
+        let mut copies = HashMap::new();
         let read = read_timed(reader, &mut self.transfer.connection, keys, &mut |record, version| {
-            if is_read_back {
-                self.guard.confirm(&record.key, version);
-            }
-            copies.entry(Bytes::copy_from_slice(&record.key)).or_default().add(&record);
+            let copy = copies.entry(Bytes::copy_from_slice(&record.key));
+            copy.or_insert((Digest::default(), version)).0.add(&record);
             Ok(())
         });
         read.map(|()| copies).map_err(|error| error.failure(self.transfer.context))

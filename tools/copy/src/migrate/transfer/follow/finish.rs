@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use haystack_wire::database::Database;
 
+use super::super::super::feed::Mentions;
 use super::super::super::report::Cause;
 use super::super::super::server::Presence;
 use super::super::super::survey::Survey;
 use super::Follower;
 use crate::clock::{Limit, now, pause};
 use crate::failure::Failure;
+use crate::output::count;
 
 /// How often a key is copied again after its copy has met an expiry or an eviction.
 const RETRIES_MAX: usize = 3;
@@ -23,10 +25,11 @@ impl Follower<'_, '_> {
         self.transfer.meter.say("finishing: copying the last changes");
         self.source.close_sessions();
         let before = self.source.look()?.clone();
+        self.source.forget_evictions();
         self.source.feed.drain()?;
         let quiet = Limit::of(self.source.feed.quiet_period());
         // Every write before this point is named here, or has changed a stream. Any later one is a late write.
-        let mut names = self.source.feed.take()?;
+        let mut names = Vec::from_iter(self.source.feed.take()?.into_keys());
         names.extend(self.backlog.take());
         names.extend(self.problems.iter().map(|(_, name, _)| name.clone()));
         names.extend(self.changed_streams()?);
@@ -45,11 +48,19 @@ impl Follower<'_, '_> {
         self.source.feed.drain()?;
         let late = self.source.feed.take()?;
         let after = self.source.look()?.clone();
+        let others = self.source.other_clients();
+        self.source.check_replicas()?;
         self.report_late_writes(late, &before, &after)?;
         self.guard.check(self.transfer)?;
         self.guard.audit(self.transfer)?;
         if before.evicted() == after.evicted() {
             self.compare_counts(&after)?;
+        }
+        if others > 0 && self.transfer.prefix.is_empty() && self.copies_all_databases(&after) {
+            self.transfer.meter.say(&format!(
+                "warning: the source still has {}, whose later writes would not be copied. CLIENT LIST shows who",
+                count(others, "other client")
+            ));
         }
         self.transfer.progress(&[])?;
         self.transfer.report.pause = self.cue.given().map(|cue| now() - cue);
@@ -58,16 +69,8 @@ impl Follower<'_, '_> {
 
     /// Reports the keys that were written between two surveys. `late` also names keys that have expired or were evicted,
     /// and keys of the databases that are not copied.
-    fn report_late_writes(
-        &mut self,
-        late: Vec<Bytes>,
-        before: &Survey,
-        after: &Survey,
-    ) -> Result<(), Failure> {
-        let removed = (after.expired() + after.evicted()).saturating_sub(before.expired() + before.evicted());
-        // A write can leave no difference, as when a worker takes a new job at once. Its writer is still running.
-        let has_writer = late.len() as u64 > removed && self.copies_all_databases(after);
-        let mut names = late.clone();
+    fn report_late_writes(&mut self, late: Mentions, before: &Survey, after: &Survey) -> Result<(), Failure> {
+        let mut names = Vec::from_iter(late.keys().cloned());
         if before.stream_changes() != after.stream_changes() {
             names.extend(self.changed_streams()?);
         }
@@ -84,11 +87,13 @@ impl Follower<'_, '_> {
             // This excuses a copy that is about to expire too, or whose original was evicted.
             this.transfer.compare(server, database, absent, Cause::Changed).map(drop)
         })?;
-        if has_writer && !self.transfer.report.causes().any(|cause| cause == Cause::Changed) {
-            let detail = if removed == 0 { LATE } else { "written or expired after the request to finish" };
+        // A write can leave no difference, as when a worker takes a new job at once. Its writer is still running.
+        if self.copies_all_databases(after)
+            && !self.transfer.report.causes().any(|cause| cause == Cause::Changed)
+        {
             let database = self.used.first().copied().unwrap_or_default();
-            for name in late {
-                self.transfer.report.add(database, &database.key(&name), Cause::Changed.with(detail));
+            for (name, detail) in unexplained(&late, before, after) {
+                self.transfer.report.add(database, &database.key(name), Cause::Changed.with(detail));
             }
         }
         Ok(())
@@ -123,4 +128,20 @@ impl Follower<'_, '_> {
         }
         Ok(())
     }
+}
+
+/// The names whose messages cannot all come from expiry, eviction, or PFCOUNT's update of its cache. Each of those
+/// causes one message, and the source counts them.
+fn unexplained<'a>(late: &'a Mentions, before: &Survey, after: &Survey) -> Vec<(&'a Bytes, &'static str)> {
+    let harmless = after.harmless_changes().saturating_sub(before.harmless_changes());
+    // Without a write, a key is removed only once in each database.
+    let mentions_max = before.databases().max(1) as u64 + u64::from(before.pfcounts() != after.pfcounts());
+    let mut written =
+        Vec::from_iter(late.iter().filter(|(_, mentions)| **mentions > mentions_max.min(harmless)));
+    let mut detail = LATE;
+    if written.is_empty() && late.values().sum::<u64>() > harmless {
+        written.extend(late);
+        detail = "written or expired after the request to finish";
+    }
+    written.into_iter().map(|(name, _)| (name, detail)).collect()
 }

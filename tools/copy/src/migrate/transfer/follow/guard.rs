@@ -1,8 +1,8 @@
 //! Notices when another client writes to the selected keys in the cluster.
 //!
-//! The follower calls [`Guard::check`] between reading a key's version and replacing that version. The check proves
+//! The follower calls [`Guard::permit`] between reading a key's version and replacing that version. That proves
 //! that the version is the follower's own, or older than the import, so the follower never overwrites an application's
-//! write. It also proves that a verified copy stays as it is.
+//! write. [`Guard::check`] proves that a verified copy stays as it is.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -12,7 +12,7 @@ use haystack_wire::database::Database;
 use haystack_wire::message::data::{Event, EventKind};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::super::super::history::{History, Positions};
+use super::super::super::history::History;
 use super::super::Transfer;
 use crate::failure::{Exit, Failure};
 use crate::output::quoted;
@@ -31,18 +31,23 @@ pub(super) struct Guard {
 
 /// A stretch of the log whose changes a full cache has dropped to save memory.
 struct Unaudited {
-    start: Positions,
+    /// The history before the first missed change.
+    start: History,
     /// A hash of each key and version that the follower has written since.
     versions: HashSet<u64>,
 }
 
+impl Unaudited {
+    /// Whether a version is older than the missed changes, or the follower's own.
+    fn explains(&self, key: &[u8], version: Version) -> bool {
+        self.start.has_passed(key, version) || self.versions.contains(&hash(key, version))
+    }
+}
+
 impl Guard {
     pub(super) fn begin(transfer: &mut Transfer<'_>, databases: BTreeSet<Database>) -> Result<Self, Failure> {
-        let prefix = match Vec::from_iter(&databases)[..] {
-            [database] => transfer.stored_prefix(*database),
-            _ => Bytes::new(),
-        };
-        let history = History::begin(&mut transfer.connection, prefix);
+        let prefixes = databases.iter().map(|database| transfer.stored_prefix(*database)).collect();
+        let history = History::begin(&mut transfer.connection, prefixes);
         let history = history.map_err(|error| transfer.context.failure(&error, false))?;
         Ok(Self { history, databases, written: HashSet::new(), unaudited: None })
     }
@@ -61,7 +66,7 @@ impl Guard {
 
     /// Fails if another client has changed a selected key. All of the follower's writes must have ended.
     pub(super) fn check(&mut self, transfer: &mut Transfer<'_>) -> Result<(), Failure> {
-        let start = self.history.positions.clone();
+        let start = self.history.clone();
         let mut foreign = None;
         let mut maybe_evicted = None;
         let is_complete = self.history.read(&mut transfer.connection, |Event { key, kind, .. }| {
@@ -96,6 +101,18 @@ impl Guard {
         Ok(())
     }
 
+    /// Like [`Self::check`], and also proves that these versions, which were read before, may be replaced.
+    pub(super) fn permit<'k>(
+        &mut self,
+        transfer: &mut Transfer<'_>,
+        mut versions: impl Iterator<Item = (&'k Bytes, Version)>,
+    ) -> Result<(), Failure> {
+        self.check(transfer)?;
+        let Some(unaudited) = &self.unaudited else { return Ok(()) };
+        let foreign = versions.find(|(key, version)| !unaudited.explains(key, *version));
+        foreign.map_or(Ok(()), |(key, _)| Err(foreign_write(transfer, key)))
+    }
+
     /// Whether changes were missed, which only [`Self::audit`] can rule out.
     pub(super) const fn needs_audit(&self) -> bool {
         self.unaudited.is_some()
@@ -108,15 +125,14 @@ impl Guard {
     /// Lists the keys, and fails if another client has written one whose change was missed. All of the follower's
     /// writes must have been confirmed.
     pub(super) fn audit(&mut self, transfer: &mut Transfer<'_>) -> Result<(), Failure> {
-        let Some(Unaudited { start, versions }) = self.unaudited.take() else { return Ok(()) };
+        let Some(unaudited) = self.unaudited.take() else { return Ok(()) };
         for &database in &self.databases {
             for entry in
                 transfer.client.list_with(ListOptions::prefix(transfer.stored_prefix(database)).keys_only())
             {
                 let entry = entry.map_err(|error| transfer.context.client_failure(&error, false))?;
                 if Database::showing(&entry.key) == Some(database)
-                    && !start.follows(&entry.key, entry.version)
-                    && !versions.contains(&hash(&entry.key, entry.version))
+                    && !unaudited.explains(&entry.key, entry.version)
                 {
                     return Err(foreign_write(transfer, &entry.key));
                 }

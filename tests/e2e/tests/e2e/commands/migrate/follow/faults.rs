@@ -24,7 +24,8 @@ fn a_gap_in_the_feed_starts_a_new_pass() {
                     follower.0.signal(Signal::USR1);
                 }
             });
-            assert!(follower.until("comparing all keys again").contains(reason), "{fault}");
+            let said = follower.until("comparing all keys again");
+            assert!(said.contains(reason), "{fault}: {said}");
             follower.finish(0);
             redis.assert_copied_to(&mut ours);
         }
@@ -85,6 +86,7 @@ fn a_restarted_source_is_followed_unless_it_has_lost_its_keys() {
     let (cluster, mut ours) = with_redis_port(&[]);
     let mut redis = Redis::start(&[]);
     redis.fill(3);
+    redis.run("DEBUG POPULATE 200");
     let follower = Follower::start(&cluster, &redis.address);
     follower.unnoticed(|| {
         redis.run("SAVE; SET unsaved v");
@@ -97,7 +99,9 @@ fn a_restarted_source_is_followed_unless_it_has_lost_its_keys() {
     std::fs::remove_file(redis.dir.path().join("dump.rdb")).unwrap();
     redis.restart();
     assert!(message(&follower.end(1)).contains("before its restart"));
-    assert_eq!(call::<u64>(&mut ours, "DBSIZE"), 6);
+    redis.run("SET first v");
+    fails(&cluster, &format!("import --follow --mirror redis://{}", redis.address), 2, "would delete most");
+    assert_eq!(call::<u64>(&mut ours, "DBSIZE"), 206);
 }
 
 #[test]
@@ -142,4 +146,71 @@ fn a_failover_and_a_split_of_the_cluster_lose_no_change() {
     follower.finish(0);
     redis
         .assert_copied_to(&mut round_trip::connect(&redis::Client::open(format!("redis://{port}")).unwrap()));
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn a_promoted_replica_is_noticed_before_the_old_primary_knows() {
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
+    redis.run("SET a 1");
+    let mut replica = redis.replica();
+    poll("the replica", || (call::<u64>(&mut redis.connection, "WAIT 1 1000") == 1).then_some(()));
+    let follower = Follower::start(&cluster, &redis.address);
+    replica.run("REPLICAOF NO ONE; SET a 2");
+    redis.until_info("connected_slaves:0");
+    assert!(message(&follower.finish(1)).contains("has become a primary"));
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn expiry_elsewhere_hides_no_writer_and_pfcount_is_no_write() {
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
+    redis.run("PFADD q:seen a b");
+    let mut writer = redis.connect();
+    let follow = || Follower::start(&cluster, &format!("{} --mirror --prefix q:", redis.address));
+    let follower = follow();
+    follower.0.signal(Signal::USR1);
+    follower.until("finishing");
+    while_writing(|| call(&mut writer, "PFCOUNT q:seen"), || follower.end(0));
+
+    let script = "redis.call('lpush', 'q:jobs', 1) redis.call('rpop', 'q:jobs')
+        for i = 1, 20 do redis.call('set', 'other' .. i, 1, 'pxat', 1) redis.call('get', 'other' .. i) end";
+    let follower = follow();
+    let write = || redis::cmd("EVAL").arg((script, 0)).exec(&mut writer).unwrap();
+    assert_eq!(problems(&while_writing(write, || follower.finish(1))), json!({ "changed": 1 }));
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn a_write_to_the_cluster_is_kept_although_a_full_cache_has_dropped_its_change() {
+    let (cluster, mut ours) = caches::small_cache(&[]);
+    let mut redis = Redis::start(&[]);
+    redis.run("SELECT 1; SET k old");
+    let follower = Follower::start(&cluster, &format!("{}/1", redis.address));
+    follower.unnoticed(|| {
+        call::<()>(&mut ours, "SELECT 1");
+        // A full cache keeps less history than this one change takes.
+        call::<()>(&mut ours, &format!("SET k {}", "x".repeat(100_000)));
+        call::<()>(&mut ours, "SELECT 0");
+        caches::write_pages(&mut ours, "page", 300);
+        redis.run("SET k new");
+    });
+    let report = follower.end(1);
+    assert!(message(&report).contains("another client"), "{report}");
+    assert_eq!(ok(&cluster, "get k --db 1").len(), 100_000);
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn a_source_that_keeps_flushing_ends_the_import() {
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
+    redis.fill(3);
+    let mut other = redis.connect();
+    call::<()>(&mut other, "SELECT 1");
+    let follower = Follower::start(&cluster, &format!("{}/0", redis.address));
+    let report = while_writing(|| call(&mut other, "FLUSHDB"), || follower.finish(1));
+    assert!(message(&report).contains("times in a row"), "{report}");
 }
