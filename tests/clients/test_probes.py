@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 import redis
+
 from daemons import HAYSTACKD, HOST, Cluster, run, until
 from go_redis import Connection, code
 

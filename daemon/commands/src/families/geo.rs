@@ -52,7 +52,7 @@ fn position(set: &mut Collection<'_>, member: &Bytes) -> Option<Point> {
 
 /// The score of a member at these coordinates.
 pub(crate) fn parse_score(longitude: &[u8], latitude: &[u8]) -> Result<f64, Reply> {
-    Point::parse(longitude, latitude).map(|point| Cell::at(point, cell::LEVEL_MAX).scores().start)
+    Point::parse(longitude, latitude).map(|point| Cell::at(point, cell::DEPTH_MAX).scores().start)
 }
 
 fn geoadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {

@@ -1,13 +1,13 @@
-//! The geohash grid. Each level halves the columns and rows of the one before.
+//! The geohash grid. Each depth halves the columns and rows of the one before.
 //!
-//! A score interleaves the bits of the column and the row at the last level, so each cell is one range of scores.
+//! A score interleaves the bits of the column and the row at the last depth, so each cell is one range of scores.
 
 use std::ops::Range;
 
 use super::point::{LATITUDE_MAX, LONGITUDE_MAX, Point};
 
-/// The level whose cells the scores identify. They are about 0.6 m wide.
-pub(super) const LEVEL_MAX: u32 = 26;
+/// The depth whose cells the scores identify. They are about 0.6 m wide.
+pub(super) const DEPTH_MAX: u32 = 26;
 const GEOHASH_DIGITS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
 
 /// A rectangle of the grid. As in Redis, the largest longitude and latitude lie in an extra column and row beyond it.
@@ -15,7 +15,7 @@ const GEOHASH_DIGITS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
 pub(super) struct Cell {
     column: u32,
     row: u32,
-    level: u32,
+    depth: u32,
 }
 
 /// The region between two corners.
@@ -26,8 +26,8 @@ pub(super) struct Area {
 }
 
 /// The column or row of a coordinate between `-max` and `max`.
-fn index(coordinate: f64, max: f64, level: u32) -> u32 {
-    ((coordinate + max) / (2.0 * max) * f64::from(1 << level)) as u32
+fn index(coordinate: f64, max: f64, depth: u32) -> u32 {
+    ((coordinate + max) / (2.0 * max) * f64::from(1 << depth)) as u32
 }
 
 /// Moves each bit to twice its position.
@@ -51,9 +51,9 @@ const fn gather(mut bits: u64) -> u32 {
 }
 
 impl Cell {
-    pub(super) fn at(point: Point, level: u32) -> Self {
-        let column = index(point.longitude, LONGITUDE_MAX, level);
-        Self { column, row: index(point.latitude, LATITUDE_MAX, level), level }
+    pub(super) fn at(point: Point, depth: u32) -> Self {
+        let column = index(point.longitude, LONGITUDE_MAX, depth);
+        Self { column, row: index(point.latitude, LATITUDE_MAX, depth), depth }
     }
 
     const fn bits(self) -> u64 {
@@ -62,7 +62,7 @@ impl Cell {
 
     /// The scores of the points in this cell.
     pub(super) fn scores(self) -> Range<f64> {
-        let score = |bits: u64| (bits << (2 * (LEVEL_MAX - self.level))) as f64;
+        let score = |bits: u64| (bits << (2 * (DEPTH_MAX - self.depth))) as f64;
         score(self.bits())..score(self.bits() + 1)
     }
 
@@ -70,13 +70,13 @@ impl Cell {
     pub(super) fn neighbor(self, east: i32, north: i32) -> Self {
         let shift = |index: u32, by: i32| match by {
             0 => index,
-            _ => index.wrapping_add_signed(by) % (1 << self.level),
+            _ => index.wrapping_add_signed(by) % (1 << self.depth),
         };
         Self { column: shift(self.column, east), row: shift(self.row, north), ..self }
     }
 
     pub(super) fn area(self) -> Area {
-        let edge = |index: f64, max: f64| index / f64::from(1 << self.level) * (2.0 * max) - max;
+        let edge = |index: f64, max: f64| index / f64::from(1 << self.depth) * (2.0 * max) - max;
         let corner = |offset: f64| Point {
             longitude: edge(f64::from(self.column) + offset, LONGITUDE_MAX),
             latitude: edge(f64::from(self.row) + offset, LATITUDE_MAX),
@@ -94,7 +94,7 @@ pub(super) fn position(score: f64) -> Point {
         _ => 0,
     };
     let Area { south_west, north_east } =
-        Cell { column: gather(bits >> 1), row: gather(bits), level: LEVEL_MAX }.area();
+        Cell { column: gather(bits >> 1), row: gather(bits), depth: DEPTH_MAX }.area();
     Point {
         longitude: ((south_west.longitude + north_east.longitude) / 2.0).min(LONGITUDE_MAX),
         latitude: ((south_west.latitude + north_east.latitude) / 2.0).min(LATITUDE_MAX),
@@ -103,7 +103,7 @@ pub(super) fn position(score: f64) -> Point {
 
 /// The standard geohash, whose grid reaches the poles. As in Redis, it has ten significant digits and a final zero.
 pub(super) fn geohash(point: Point) -> Vec<u8> {
-    let bits = Cell { row: index(point.latitude, 90.0, LEVEL_MAX), ..Cell::at(point, LEVEL_MAX) }.bits();
-    let digits = (1..=10).map(|digit| GEOHASH_DIGITS[(bits >> (2 * LEVEL_MAX - 5 * digit)) as usize % 32]);
+    let bits = Cell { row: index(point.latitude, 90.0, DEPTH_MAX), ..Cell::at(point, DEPTH_MAX) }.bits();
+    let digits = (1..=10).map(|digit| GEOHASH_DIGITS[(bits >> (2 * DEPTH_MAX - 5 * digit)) as usize % 32]);
     digits.chain(*b"0").collect()
 }

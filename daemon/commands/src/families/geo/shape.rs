@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use super::cell::{Area, Cell, LEVEL_MAX};
+use super::cell::{Area, Cell, DEPTH_MAX};
 use super::point::{EARTH_RADIUS_METERS, Point, Unit, degrees};
 
 /// Half the width of the Web Mercator projection.
 const HALF_EQUATOR_METERS: f64 = 20_037_726.37;
-/// Beyond each of these latitudes, cells are so narrow that a search takes those of one level less.
+/// Beyond each of these latitudes, cells are so narrow that a search takes those of one depth less.
 const NARROW_LATITUDES: [f64; 2] = [66.0, 80.0];
 /// The searched cells, as steps to the east and north. Results that are not sorted come in this order.
 const NEIGHBORS: [(i32, i32); 9] =
@@ -125,13 +125,13 @@ impl Shape {
         }
     }
 
-    /// The level at which a cell is about as wide as the shape.
-    fn level(&self, reach: f64) -> u32 {
-        // The bound ends the count for a reach of zero, and still leaves the last level after all reductions.
+    /// The depth at which a cell is about as wide as the shape.
+    fn depth(&self, reach: f64) -> u32 {
+        // The bound ends the count for a reach of zero, and still leaves the last depth after all reductions.
         let doublings =
-            (0..2 * LEVEL_MAX).take_while(|at| reach * ((1_u64 << at) as f64) < HALF_EQUATOR_METERS);
+            (0..2 * DEPTH_MAX).take_while(|at| reach * ((1_u64 << at) as f64) < HALF_EQUATOR_METERS);
         let narrowings = NARROW_LATITUDES.iter().filter(|limit| self.center.latitude.abs() > **limit);
-        (doublings.count().saturating_sub(1 + narrowings.count()) as u32).clamp(1, LEVEL_MAX)
+        (doublings.count().saturating_sub(1 + narrowings.count()) as u32).clamp(1, DEPTH_MAX)
     }
 
     /// The disjoint ranges of scores to search, in order. They are those of Valkey, even where its cells miss a part of
@@ -142,14 +142,14 @@ impl Shape {
             return Vec::from_iter(std::iter::once(0.0..f64::INFINITY));
         }
         let (Area { south_west: low, north_east: high }, reach) = self.extent();
-        let mut level = self.level(reach);
-        let edges = |east, north| Cell::at(self.center, level).neighbor(east, north).area();
+        let mut depth = self.depth(reach);
+        let edges = |east, north| Cell::at(self.center, depth).neighbor(east, north).area();
         let is_too_fine = edges(0, 1).north_east.latitude < high.latitude
             || edges(0, -1).south_west.latitude > low.latitude
             || edges(1, 0).north_east.longitude < high.longitude
             || edges(-1, 0).south_west.longitude > low.longitude;
-        level -= u32::from(is_too_fine && level > 1);
-        let middle = Cell::at(self.center, level);
+        depth -= u32::from(is_too_fine && depth > 1);
+        let middle = Cell::at(self.center, depth);
         let own = middle.area();
         let is_beyond_shape = |(east, north): (i32, i32)| {
             north < 0 && own.south_west.latitude < low.latitude
@@ -157,9 +157,9 @@ impl Shape {
                 || east < 0 && own.south_west.longitude < low.longitude
                 || east > 0 && own.north_east.longitude > high.longitude
         };
-        let needed = NEIGHBORS.into_iter().filter(|step| level == 1 || !is_beyond_shape(*step));
+        let needed = NEIGHBORS.into_iter().filter(|step| depth == 1 || !is_beyond_shape(*step));
         let mut cells = Vec::from_iter(needed.map(|(east, north)| middle.neighbor(east, north)));
-        // At the first level, opposite neighbors are the same cell.
+        // At the first depth, opposite neighbors are the same cell.
         cells.dedup();
         cells.into_iter().map(Cell::scores).collect()
     }

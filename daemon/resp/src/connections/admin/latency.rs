@@ -6,10 +6,16 @@ use bytes::Bytes;
 use haystack_commands::protocol::{Reply, echoed, lowercase, unknown_subcommand, wrong_arity};
 use haystack_commands::table::{COMMANDS, Command};
 
-use super::settings::tracks_latency;
 use crate::connections::pool::Pool;
 use crate::connections::session::Session;
 use crate::connections::statistics::{LATENCY_BUCKETS, latency_bound_us};
+
+pub(super) const LATENCY_TRACKING: &str = "latency-tracking";
+
+/// Whether `LATENCY HISTOGRAM` answers. The metrics need the times in any case, so they are always recorded.
+pub(super) fn tracks_latency(pool: &Pool) -> bool {
+    pool.settings.read().get(LATENCY_TRACKING) != Some(&0)
+}
 
 /// A command's calls in each bucket, in all gateways and since the daemon started.
 pub(super) fn buckets(pool: &Pool, command: &Command) -> [u64; LATENCY_BUCKETS] {

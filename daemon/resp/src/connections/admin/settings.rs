@@ -9,8 +9,8 @@ use haystack_wire::database::Database;
 use haystack_wire::level::Feature;
 
 use super::info::reset_info;
+use super::latency::{LATENCY_TRACKING, tracks_latency};
 use super::policy::policy_name;
-use crate::connections::pool::Pool;
 use crate::connections::session::Session;
 use crate::connections::shared::Shared;
 use crate::connections::statistics::Setting;
@@ -38,13 +38,6 @@ const INERT_SETTINGS: [(&str, i64); 19] = [
     ("zset-max-ziplist-entries", 128),
     ("zset-max-ziplist-value", 64),
 ];
-
-const LATENCY_TRACKING: &str = "latency-tracking";
-
-/// Whether `LATENCY HISTOGRAM` answers. The metrics need the times in any case, so they are always recorded.
-pub(super) fn tracks_latency(pool: &Pool) -> bool {
-    pool.settings.read().get(LATENCY_TRACKING) != Some(&0)
-}
 
 fn unchangeable(name: &[u8]) -> Reply {
     Limit::Subcommand.error(if name == b"maxmemory-policy" {

@@ -66,7 +66,8 @@ impl Job {
         if view.lacks_token && self.is_merged() {
             return Err(Failure::Unmergeable);
         }
-        let (known, audience) = (&mut self.inputs.outbox, &mut cx.backend.audience);
+        let known = &mut self.inputs.outbox;
+        let audience = &mut cx.backend.audience;
         let were_receivers_wrong = known.count_receivers(&view.outbox, |channel| audience.receivers(channel));
         if known.count_subscribers(&view.outbox, |channel| audience.subscribers(channel))
             || were_receivers_wrong

@@ -36,7 +36,9 @@ fn problem(status: &Value) -> Option<&str> {
 fn refusals_on_any_port_are_reported_until_a_reload_raises_the_limit() {
     let config = tempfile::NamedTempFile::new().unwrap();
     fs::write(&config, "resp_max_connections = 5").unwrap();
-    let (sentinel, own, peers) = (reserve_address(), ports::address(), ports::address());
+    let sentinel = reserve_address();
+    let own = ports::address();
+    let peers = ports::address();
     let store = Store::launch(2, &["--partitions=1", "--config", config.path().to_str().unwrap()], |it| {
         it.add_flags(
             "n1",
