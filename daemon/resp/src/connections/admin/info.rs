@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use haystack_commands::protocol::Reply;
+use haystack_commands::protocol::{Limit, Reply};
 use haystack_commands::pubsub::TopicKind;
 use haystack_commands::table::{COMMANDS, Command};
 use haystack_wire::database::Database;
@@ -55,6 +55,10 @@ const SECTIONS: [Section; 12] = [
     ("Cluster", Audience::Everyone, cluster),
     ("Keyspace", Audience::ReadersOfAll, keyspace),
 ];
+
+/// Valkey's other sections.
+const UNMEASURED_SECTIONS: [&[u8]; 5] =
+    [b"cluster_info", b"debug", b"latencystats", b"scriptingengines", b"tls"];
 
 fn is_wanted(section: &str, wanted: &[Bytes]) -> bool {
     let has = |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
@@ -371,5 +375,13 @@ pub(crate) fn info(session: &Session, shared: &Shared, wanted: &[Bytes]) -> Repl
         SECTIONS.iter().filter(|(name, audience, _)| is_in(session, *audience) && is_wanted(name, wanted));
     let texts: Vec<String> =
         sections.map(|(name, _, text)| format!("# {name}\r\n{}", text(session, shared))).collect();
+    // An empty reply would claim that the section has nothing to report. Redis gives it for a name that it does not know.
+    if texts.is_empty()
+        && UNMEASURED_SECTIONS.iter().any(|name| wanted.iter().any(|it| it.eq_ignore_ascii_case(name)))
+    {
+        return Limit::Subcommand.error(
+            "ERR stormy-haystack does not measure this section of INFO; see LATENCY HISTOGRAM, or the daemon's metrics",
+        );
+    }
     Reply::Text(texts.join("\r\n"))
 }
