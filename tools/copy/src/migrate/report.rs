@@ -364,7 +364,7 @@ impl Report {
             ),
             None if self.problems.is_empty() => match self.pause.map(|pause| pause.as_secs_f64()) {
                 Some(pause) => format!(
-                    "{text}\nfinished in {pause:.2} s, in which the source took no write. Start the applications on the \
+                    "{text}\nfinished in {pause:.2} s, in which no write to the source was seen. Start the applications on the \
                      cluster now"
                 ),
                 None => text,
