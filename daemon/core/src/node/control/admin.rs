@@ -189,10 +189,14 @@ impl AdminRequests {
                 if let Some(old) = coordinator
                     .filter(|ballot| !cluster.profiles().supported_by(ballot.node).has(feature)) =>
             {
-                return Err(AdminReply::Refused(format!(
-                    "the coordinator {} runs an older release: upgrade all nodes first",
-                    cluster.name_of(old.node)
-                )));
+                let name = cluster.name_of(old.node);
+                return Err(if cluster.profiles().awaits_profile(cx.now, old.node) {
+                    AdminReply::Again(format!("the coordinator {name} has not reported its release yet"))
+                } else {
+                    AdminReply::Refused(format!(
+                        "the coordinator {name} runs an older release: upgrade all nodes first"
+                    ))
+                });
             }
             Request::SetMode(setting) => PeerMessage::SetMode { mark, setting },
             Request::Configure(change) => PeerMessage::Configure { mark, change: Box::new(change.clone()) },

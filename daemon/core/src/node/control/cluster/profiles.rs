@@ -1,6 +1,9 @@
 //! Profiles, in which linked peers tell each other their supported feature level, the cluster's mode, their disk's
 //! state and how far they have synced their log.
 
+use std::time::Duration;
+
+use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
 use haystack_wire::level::{Feature, Level};
@@ -15,9 +18,13 @@ use crate::node::control::Context;
 use crate::node::worker::Worker;
 use crate::storage::Journal;
 
+/// Every peer looks outdated until its profile arrives. One that has sent none for this long may run version 0.1.0.
+pub(super) const GRACE: Duration = Duration::from_secs(3);
+
 #[derive(Debug)]
 struct Peer {
     link: LinkId,
+    linked_at: Instant,
     witnessed: Option<SyncMark>,
     sent: Option<Profile>,
     /// The peer's latest profile. Stays `None` if the peer runs version 0.1.0.
@@ -59,10 +66,8 @@ impl Profiles {
     /// Sends the profile as the first message of its class on a new link, so a peer whose disk was rolled back finds
     /// out before it can vote.
     pub(super) fn handle_link_up(&mut self, cx: &mut Context<'_>, link: LinkId, node: NodeId) {
-        self.peers.insert(
-            node,
-            Peer { link, witnessed: self.marks.get(&node).copied(), sent: None, received: None },
-        );
+        let witnessed = self.marks.get(&node).copied();
+        self.peers.insert(node, Peer { link, linked_at: cx.now, witnessed, sent: None, received: None });
         self.send(cx);
     }
 
@@ -133,6 +138,13 @@ impl Profiles {
             None if node.is_durable() => Feature::Profiles.level(),
             None => Level::FIRST,
         }
+    }
+
+    /// Whether a peer's profile is still to come, so that the peer may support more than [`Self::supported_by`] says.
+    pub(in crate::node) fn awaits_profile(&self, now: Instant, node: NodeId) -> bool {
+        // At a level with profiles, no member runs a release without them.
+        let is_due = |peer: &Peer| self.mode.level.has(Feature::Profiles) || now < peer.linked_at + GRACE;
+        self.peers.get(&node).is_some_and(|peer| peer.received.is_none() && is_due(peer))
     }
 
     /// The condition of this node, or of a linked peer. A peer without a profile, such as one that runs version 0.1.0,
@@ -209,5 +221,24 @@ impl Profiles {
                 peer.sent = Some(profile);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_without_a_profile_counts_as_old_only_after_the_grace_and_at_the_first_level() {
+        let node = NodeId([2; 16]);
+        let mut profiles = Profiles::new(NodeId([1; 16]), Level::LATEST);
+        let linked_at = Instant::ZERO;
+        profiles
+            .peers
+            .insert(node, Peer { link: LinkId(0), linked_at, witnessed: None, sent: None, received: None });
+        assert!(profiles.awaits_profile(linked_at + GRACE / 2, node));
+        assert!(!profiles.awaits_profile(linked_at + GRACE, node));
+        profiles.mode.level = Feature::Profiles.level();
+        assert!(profiles.awaits_profile(linked_at + GRACE, node));
     }
 }

@@ -9,10 +9,9 @@ use haystack_wire::sorted::SortedMap;
 use slog::warn;
 
 use super::Cluster;
+use super::profiles::GRACE;
 use crate::node::control::Context;
 
-/// The delay before the first warning about a peer. Every peer looks outdated until its profile arrives.
-const GRACE: Duration = Duration::from_secs(3);
 /// How often the warning is repeated.
 const REPEAT_PERIOD: Duration = Duration::from_secs(300);
 
