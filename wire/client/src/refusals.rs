@@ -159,9 +159,7 @@ pub(super) fn end_refused(op: &Op, refusal: Refusal, groups: &Groups) -> Step {
         // Safe to fail: if an unanswered attempt did open a session, that session simply expires unused.
         Work::Open => Step::OpenRefused(refusal),
         // Another attempt may still apply, so reporting the refusal would claim too much. Ask again until the deadline.
-        _ if op.may_be_appended() && !op.work.data().is_some_and(Data::is_idempotent) => {
-            Step::BackOff(Backoff::Transient)
-        }
+        _ if op.may_be_appended() && !op.work.is_idempotent() => Step::BackOff(Backoff::Transient),
         Work::User(_) | Work::Data(_) | Work::Admin { .. } | Work::Close => {
             Step::Fail(Error::Refused(refusal))
         }

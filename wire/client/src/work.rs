@@ -148,6 +148,15 @@ impl Work {
         )
     }
 
+    /// Whether a final refusal ends the operation even while earlier attempts are unanswered.
+    pub(super) const fn is_idempotent(&self) -> bool {
+        match self {
+            Self::User(operation) => matches!(operation, Operation::Get { .. } | Operation::Scan { .. }),
+            Self::Data(data) => data.is_idempotent(),
+            Self::Admin { .. } | Self::Open | Self::Close => false,
+        }
+    }
+
     /// The total size of the request's keys and values.
     pub(super) fn bytes(&self) -> usize {
         match self {
@@ -259,8 +268,7 @@ impl Data {
             && !matches!(self, Self::Turn(TurnRequest::Take { .. }) | Self::Forward(_) | Self::LargeStep(_))
     }
 
-    /// Whether a final refusal ends the operation even while earlier attempts are unanswered.
-    pub(super) const fn is_idempotent(&self) -> bool {
+    const fn is_idempotent(&self) -> bool {
         match self {
             Self::Transaction(coordinator) => coordinator.is_reading(),
             Self::Forward(_) | Self::Resolve(_) | Self::Large(_) => false,

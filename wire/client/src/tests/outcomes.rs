@@ -1,8 +1,10 @@
 //! The outcome that the client reports when attempts are lost or refused (docs/internals/consensus.md#client-sessions).
 
 use bytes::Bytes;
-use haystack_wire::ids::{Epoch, GroupId, HistoryId};
+use haystack_wire::ids::{Epoch, GroupId, HistoryId, Slot};
+use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Command, Effect, Expect, Refusal, RequestBody, SESSION_WINDOW};
+use haystack_wire::slot::SLOTS;
 
 use super::fake::{Act, ClientSim, ms, value};
 use crate::error::{Error, Usage, Wait};
@@ -433,11 +435,16 @@ fn a_short_value_does_not_pin_the_receive_buffer() {
 }
 
 #[test]
-fn a_write_fails_promptly_if_opening_its_session_is_forbidden_after_a_lost_attempt() {
-    let mut sim = ClientSim::new(5, 1, 1);
-    sim.daemons[0].script.push_back(Act::Ignore);
-    sim.daemons[0].default_act = Act::Refuse(Refusal::Forbidden);
-    let start = sim.now;
-    assert_eq!(sim.call(put("a", "1"), 60_000), Err(Error::Refused(Refusal::Forbidden)));
-    assert!(sim.now - start < ms(1000));
+fn a_final_refusal_ends_an_operation_promptly_if_its_lost_attempt_wrote_no_key() {
+    let slots = SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };
+    let scan = Operation::Scan { slots, after: None, limit: 100 };
+    // The write's lost attempt is the opening of its session.
+    for operation in [put("a", "1"), Operation::get("a"), scan] {
+        let mut sim = ClientSim::new(5, 1, 1);
+        sim.daemons[0].script.push_back(Act::Ignore);
+        sim.daemons[0].default_act = Act::Refuse(Refusal::Forbidden);
+        let start = sim.now;
+        assert_eq!(sim.call(operation, 60_000), Err(Error::Refused(Refusal::Forbidden)));
+        assert!(sim.now - start < ms(1000));
+    }
 }
