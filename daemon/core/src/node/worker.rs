@@ -575,6 +575,7 @@ impl Worker {
         self.lags.measure(now, self.groups.values());
         self.make_room(now);
         self.reload_stranded(now);
+        self.repeat_outdated_recoveries(now, responds);
         self.expire_quarantine(now);
         self.expire_forwards(now);
     }

@@ -36,6 +36,9 @@ pub(crate) fn describe(world: &World, counted: bool) -> String {
                 map.settings,
                 daemon.node.coordinator()
             );
+            let parts = map.partitions.iter();
+            let parts = parts.map(|it| format!("{}={}..={}@{}", it.group, it.first, it.last, it.history));
+            scene += &format!("\n    partitions {}", parts.collect::<Vec<_>>().join(" "));
         }
         for group in daemon.node.groups() {
             let b = group.broadcast();
@@ -51,6 +54,9 @@ pub(crate) fn describe(world: &World, counted: bool) -> String {
                 b.decided(),
                 b.applied()
             );
+            if let Some(slots) = group.slots() {
+                scene += &format!(" slots {}..={}@{}", slots.first, slots.last, group.history());
+            }
             if counted {
                 let counts = b.counters().iter().filter(|counter| counter.count > 0);
                 counts.for_each(|counter| scene += &format!(" {}={}", counter.name, counter.count));

@@ -139,8 +139,8 @@ fn concurrent_recoveries_converge_on_one_history() {
     }
 }
 
-#[test]
-fn replica_that_missed_a_split_recovers_both_partitions() {
+/// Splits the only partition while one replica is cut off, and then loses the other replicas. Returns the survivor.
+fn lose_all_replicas_that_have_split() -> (NodeSim, usize) {
     let mut sim = NodeSim::founders(5, 5, 1);
     sim.pass(Duration::from_secs(3));
     let replicas = sim.node(0).map().unwrap().partitions[0].replicas.clone();
@@ -159,17 +159,38 @@ fn replica_that_missed_a_split_recovers_both_partitions() {
         let at = sim.at(*node);
         sim.nodes[at] = None;
     }
+    (sim, at)
+}
+
+fn assert_leads_both_halves(node: &Node) {
+    let map = node.map().unwrap();
+    assert_eq!(map.partitions.len(), 2);
+    for part in &map.partitions {
+        let group = node.worker.group(part.group).unwrap();
+        assert!(group.leads() && part.history > HistoryId(0) && group.history() == part.history);
+        assert_eq!(group.began().slots, Some(part.slots()));
+    }
+}
+
+#[test]
+fn replica_that_missed_a_split_recovers_both_partitions() {
+    let (mut sim, at) = lose_all_replicas_that_have_split();
     sim.cut_off(at, false);
     sim.pass(Duration::from_secs(4));
     assert_eq!(sim.node(at).map().unwrap().partitions.len(), 2, "the node's map has the split");
     assert!(matches!(sim.recover(at, 1), AdminReply::Done(_)));
     sim.pass(Duration::from_secs(3));
-    let map = sim.node(at).map().unwrap();
-    for part in &map.partitions {
-        let group = sim.node(at).worker.group(part.group).unwrap();
-        assert!(group.leads() && part.history > HistoryId(0) && group.history() == part.history);
-        assert_eq!(group.began().slots, Some(part.slots()));
-    }
+    assert_leads_both_halves(sim.node(at));
+}
+
+#[test]
+fn replica_that_learns_of_a_split_after_its_recovery_recovers_both_partitions() {
+    let (mut sim, at) = lose_all_replicas_that_have_split();
+    assert_eq!(sim.node(at).map().unwrap().partitions.len(), 1, "the node's map lacks the split");
+    assert!(matches!(sim.recover(at, 1), AdminReply::Done(_)));
+    sim.cut_off(at, false);
+    sim.pass(Duration::from_secs(7));
+    assert_leads_both_halves(sim.node(at));
 }
 
 #[test]

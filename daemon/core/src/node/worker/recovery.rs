@@ -88,6 +88,24 @@ impl Worker {
         Ok(format!("continues alone {source}. New replicas are added once there is a coordinator"))
     }
 
+    /// Recovers a group again if the map now shows splits that this node did not know of when it recovered the group.
+    ///
+    /// The directory cannot record a history whose slots overlap other partitions, so the group would stay unavailable. For
+    /// the same reason no client has reached that history, and the result is that of a recovery with the newer map.
+    pub(super) fn repeat_outdated_recoveries(&mut self, now: Instant, responds: Responds<'_>) {
+        let Some(map) = self.map.clone().filter(|_| !self.durability.is_held()) else { return };
+        let is_outdated = |own: &&Group| {
+            let mapped = map.partition(own.id()).zip(own.slots());
+            mapped.is_some_and(|(part, slots)| own.history() > part.history && slots.last > part.last)
+        };
+        let alone = self.groups().filter(|own| own.replicas() == [self.me]);
+        for old in Vec::from_iter(alone.filter(is_outdated).map(Group::began)) {
+            warn!(self.log, "recovering a group again, since it had been split before its majority was lost";
+                "group" => old.group.0);
+            self.recover_replica(now, &map, old, responds);
+        }
+    }
+
     /// The newest view of a group known from the map, from peers or from the local replica.
     pub(in crate::node) fn newest_view(&self, id: GroupId) -> Option<ViewStart> {
         let views =
