@@ -281,6 +281,11 @@ impl Node {
         self.worker.limiter.cache_limit()
     }
 
+    /// A peer's [`Self::cache_limit`] as of its latest report, unless the peer is down.
+    pub fn reported_cache_limit(&self, peer: NodeId) -> Option<u64> {
+        self.worker.limiter.reported_cache_limit(peer)
+    }
+
     /// How much of the memory limit is taken, as each database sees it. The caches of other databases give way to its
     /// writes, so they do not count.
     pub fn used_bytes_by_database(&self) -> [u64; Database::COUNT as usize] {

@@ -3,6 +3,8 @@
 //! A leader acts on late reports, and its entry applies later still. By then a delete or a higher limit may have made the
 //! eviction needless, which is no fault. So the checker follows each node's *surplus*: its usage above the part of its limit
 //! that caches may always keep. Only evictions lower the surplus, and each needs some on a node of its partition.
+//!
+//! A node that is cut off cannot report a higher limit. Until it is marked down, its leaders rightly keep to the old one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -98,7 +100,10 @@ impl EvictionChecker {
                 .filter(|(group, it)| it.holders.contains(id) || holder.own.contains(group));
             let used: u64 = held.clone().map(|(_, partition)| partition.bytes).sum();
             holder.past.extend(held.map(|(group, _)| *group));
-            holder.surplus = holder.surplus.max(Some(used as i64 - (holder.limit / KEPT_DIVISOR) as i64));
+            let is_led = node.groups().any(|group| group.leads() && holder.past.contains(&group.id()));
+            let reported = node.reported_cache_limit(*id).filter(|_| is_led);
+            let limit = reported.map_or(holder.limit, |reported| reported.min(holder.limit));
+            holder.surplus = holder.surplus.max(Some(used as i64 - (limit / KEPT_DIVISOR) as i64));
         }
     }
 }

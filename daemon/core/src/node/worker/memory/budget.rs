@@ -227,6 +227,11 @@ impl Budget {
         if node == self.me { Some(self.limit) } else { self.peers.get(&node).map(|peer| peer.report.limit) }
     }
 
+    pub(super) fn reported_cache_limit(&self, peer: NodeId) -> Option<u64> {
+        let Peer { report, caches, .. } = self.peers.get(&peer).filter(|peer| !peer.is_down)?;
+        Some(report.limit.saturating_sub(report.withheld).min(DiskAccount::of(caches).limit()))
+    }
+
     pub(super) fn disk_of(&self, node: NodeId) -> DiskAccount {
         let of_peer = || self.peers.get(&node).map(|peer| DiskAccount::of(&peer.caches)).unwrap_or_default();
         if node == self.me { self.disk } else { of_peer() }

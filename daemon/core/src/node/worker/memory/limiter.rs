@@ -106,6 +106,10 @@ impl MemoryLimiter {
         self.budget.limit.saturating_sub(self.guard.withheld(self.budget.limit)).min(self.budget.disk.limit())
     }
 
+    pub(in crate::node) fn reported_cache_limit(&self, peer: NodeId) -> Option<u64> {
+        self.budget.reported_cache_limit(peer)
+    }
+
     /// Sets whether caches give way to writes.
     pub(in crate::node) fn set_caches(&mut self, has_caches: bool) {
         self.budget.has_caches = has_caches;
