@@ -18,7 +18,7 @@ use crate::check::linear::{Action, Held};
 use crate::check::references::ReferenceLogs;
 use crate::check::{Check, ensure};
 use crate::clock::Clock;
-use crate::history::{History, Op, Status};
+use crate::history::{History, Status};
 use crate::operations::{Observed, User};
 use crate::redis::Ledger;
 use crate::scenario::{Load, SECONDS};
@@ -126,13 +126,6 @@ impl Record {
     /// The group that currently holds a key.
     pub(crate) fn group_of(&self, key: u32) -> Option<GroupId> {
         self.references.group_of(self.keys[key as usize].as_bytes())
-    }
-
-    /// Whether an operation has failed, other than by a split. A write whose key has left the group of its session may get
-    /// an unknown outcome even in a healthy cluster, and resolving it then cancels it.
-    pub(crate) fn has_failed(&self, op: &Op) -> bool {
-        let has_moved = op.session.is_some_and(|(session, _)| Some(session.group) != self.group_of(op.key));
-        op.is_refused() && !has_moved
     }
 }
 

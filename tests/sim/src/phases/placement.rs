@@ -157,8 +157,7 @@ fn write_everywhere(sim: &mut Cluster) -> Check {
     }
     sim.world.schedule_turn(auditor);
     sim.require(SETTLED_WITHIN, "the final writes are answered", is_answered)?;
-    let record = &sim.world.record;
-    let failed = record.history.ops[before..].iter().find(|op| record.has_failed(op));
+    let failed = sim.world.record.history.ops[before..].iter().find(|op| op.is_refused());
     ensure!(failed.is_none(), Live, "a healed cluster refuses {failed:?}: {}", sim.world);
     Ok(())
 }

@@ -139,8 +139,8 @@ fn concurrent_recoveries_converge_on_one_history() {
     }
 }
 
-/// Splits the only partition while one replica is cut off, and then loses the other replicas. Returns the survivor.
-fn lose_all_replicas_that_have_split() -> (NodeSim, usize) {
+/// Splits the only partition while one replica is cut off. Returns that replica's node, and those of the others.
+fn split_without_one_replica() -> (NodeSim, usize, Vec<usize>) {
     let mut sim = NodeSim::founders(5, 5, 1);
     sim.pass(Duration::from_secs(3));
     let replicas = sim.node(0).map().unwrap().partitions[0].replicas.clone();
@@ -155,10 +155,13 @@ fn lose_all_replicas_that_have_split() -> (NodeSim, usize) {
     sim.nodes[place].as_mut().unwrap().admin(now, &order);
     sim.pass(Duration::from_secs(3));
     assert_eq!(sim.node(place).map().unwrap().partitions.len(), 2);
-    for node in replicas.iter().filter(|node| **node != late) {
-        let at = sim.at(*node);
-        sim.nodes[at] = None;
-    }
+    let others = replicas.iter().filter(|node| **node != late).map(|node| sim.at(*node)).collect();
+    (sim, at, others)
+}
+
+fn lose_all_replicas_that_have_split() -> (NodeSim, usize) {
+    let (mut sim, at, others) = split_without_one_replica();
+    others.into_iter().for_each(|other| sim.nodes[other] = None);
     (sim, at)
 }
 
@@ -169,6 +172,7 @@ fn assert_leads_both_halves(node: &Node) {
         let group = node.worker.group(part.group).unwrap();
         assert!(group.leads() && part.history > HistoryId(0) && group.history() == part.history);
         assert_eq!(group.began().slots, Some(part.slots()));
+        assert!(group.store().unwrap().applied() <= group.broadcast().applied());
     }
 }
 
@@ -189,8 +193,25 @@ fn replica_that_learns_of_a_split_after_its_recovery_recovers_both_partitions() 
     assert_eq!(sim.node(at).map().unwrap().partitions.len(), 1, "the node's map lacks the split");
     assert!(matches!(sim.recover(at, 1), AdminReply::Done(_)));
     sim.cut_off(at, false);
-    sim.pass(Duration::from_secs(7));
+    sim.pass(Duration::from_secs(20));
     assert_leads_both_halves(sim.node(at));
+}
+
+#[test]
+fn repeated_recovery_spares_a_healthy_half_that_is_not_reachable_yet() {
+    let (mut sim, at, others) = split_without_one_replica();
+    assert!(matches!(sim.recover(at, 1), AdminReply::Done(_)));
+    let is_cut = |from, to| from == at && others.contains(&to);
+    sim.network.connect(sim.nodes.len(), |from, to| !is_cut(from, to) && !is_cut(to, from));
+    let map = PartitionMap::clone(sim.node(others[0]).map().unwrap());
+    let half = map.partitions[1].group;
+    sim.nodes[at].as_mut().unwrap().adopt_map(sim.now, map);
+    sim.pass(Duration::from_secs(3));
+    sim.cut_off(at, false);
+    sim.pass(Duration::from_secs(10));
+    assert_eq!(sim.histories(half), [HistoryId(0)].into());
+    let recovered = sim.node(at).worker.group(GroupId(1)).unwrap().history();
+    assert_eq!(sim.node(at).map().unwrap().partitions[0].history, recovered);
 }
 
 #[test]

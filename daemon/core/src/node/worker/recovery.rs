@@ -7,7 +7,7 @@
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, NodeId, Slot};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::directory::{Partition, PartitionMap};
+use haystack_wire::message::directory::{NodeState, Partition, PartitionMap};
 use haystack_wire::message::view::{Division, ViewMessage, ViewStart};
 use slog::warn;
 
@@ -50,10 +50,8 @@ impl Worker {
             return Err("the local replica has halted on a command of a newer release: upgrade this daemon"
                 .to_owned());
         }
-        // Groups that the map lacks are recovered along with their parents.
-        let lacks_state =
-            |own: &Group| own.is_emptied() && (own.id() == id || map.partition(own.id()).is_none());
-        if let Some(journal) = self.journal.as_mut().filter(|_| self.groups.values().any(lacks_state)) {
+        let needs_reload = self.groups().any(|own| lacks_state(&map, id, own));
+        if let Some(journal) = self.journal.as_mut().filter(|_| needs_reload) {
             journal.reload();
             return Err("the local replica was catching up, and is being read from disk again; retry once this daemon is back"
                 .to_owned());
@@ -66,7 +64,8 @@ impl Worker {
         }
         warn!(self.log, "recovering a group that lost its majority, as requested by an administrator"; "group" => id.0);
         let source = if votes {
-            self.recover_replica(now, &map, old, responds);
+            let lost = old.history;
+            self.recover_replica(now, &map, old, lost, responds);
             match is_emptied {
                 true => "EMPTY, because its replica had been freed to make room for a snapshot",
                 false => "from its local replica",
@@ -90,19 +89,35 @@ impl Worker {
 
     /// Recovers a group again if the map now shows splits that this node did not know of when it recovered the group.
     ///
-    /// The directory cannot record a history whose slots overlap other partitions, so the group would stay unavailable. For
-    /// the same reason no client has reached that history, and the result is that of a recovery with the newer map.
+    /// The directory cannot record a history whose slots overlap other partitions, so the group would stay unavailable. The
+    /// result is that of the administrator's request, had this node had the newer map.
     pub(super) fn repeat_outdated_recoveries(&mut self, now: Instant, responds: Responds<'_>) {
-        let Some(map) = self.map.clone().filter(|_| !self.durability.is_held()) else { return };
-        let is_outdated = |own: &&Group| {
-            let mapped = map.partition(own.id()).zip(own.slots());
-            mapped.is_some_and(|(part, slots)| own.history() > part.history && slots.last > part.last)
+        let Some(map) = self.map.clone().filter(|_| !self.durability.is_held() && !self.is_muted()) else {
+            return;
         };
-        let alone = self.groups().filter(|own| own.replicas() == [self.me]);
-        for old in Vec::from_iter(alone.filter(is_outdated).map(Group::began)) {
-            warn!(self.log, "recovering a group again, since it had been split before its majority was lost";
-                "group" => old.group.0);
-            self.recover_replica(now, &map, old, responds);
+        // A node that has just been reconnected may not reach a healthy replica yet. Recovering that partition would discard
+        // acknowledged writes, so a silent replica counts as lost only once the directory says so too.
+        let is_down = |node| {
+            map.record(node).is_none_or(|record| matches!(record.state, NodeState::Down | NodeState::Gone))
+        };
+        let is_decided =
+            |part: &Partition| part.replicas.iter().all(|node| responds(*node) || is_down(*node));
+        let outdated = |own: &Group| {
+            let (part, slots) = map.partition(own.id()).zip(own.slots())?;
+            let overlaps =
+                own.history() > part.history && slots.first == part.first && slots.last > part.last;
+            // A replica divides only for a group with a higher ID. Any other would have it recover on every tick.
+            let can_divide = |child: &Partition| child.group > own.id() && is_decided(child);
+            (overlaps && split_off(&map, own.id(), slots).all(can_divide))
+                .then(|| (own.began(), part.history))
+        };
+        let alone = self.groups().filter(|own| own.replicas() == [self.me] && !own.is_halted());
+        for (old, lost) in Vec::from_iter(alone.filter_map(outdated)) {
+            if !self.groups().any(|own| lacks_state(&map, old.group, own)) {
+                warn!(self.log, "recovering a group again, since it had been split before its majority was lost";
+                    "group" => old.group.0);
+                self.recover_replica(now, &map, old, lost, responds);
+            }
         }
     }
 
@@ -146,8 +161,16 @@ impl Worker {
         }
     }
 
-    /// Recovers a local replica, and the groups split off from it that survive nowhere else.
-    fn recover_replica(&mut self, now: Instant, map: &PartitionMap, old: ViewStart, responds: Responds<'_>) {
+    /// Recovers a local replica, and the groups split off from it that survive nowhere else. `lost` is the history that
+    /// lost its majority, which is older than that of `old` if the recovery is repeated.
+    fn recover_replica(
+        &mut self,
+        now: Instant,
+        map: &PartitionMap,
+        old: ViewStart,
+        lost: HistoryId,
+        responds: Responds<'_>,
+    ) {
         let id = old.group;
         let history = old.history;
         let next = self.view_after_loss(now, old);
@@ -159,7 +182,7 @@ impl Worker {
         self.withhold_recovery(id);
         while let Some((start, state)) = self.groups.get_mut(&id).and_then(Group::take_child) {
             let child = self.newest_view(start.group).unwrap_or(start);
-            let exists = child.history > history || self.groups.contains_key(&child.group);
+            let exists = child.history > lost || self.groups.contains_key(&child.group);
             // Only a group in the map can be left to another survivor. Any other may exist nowhere else, since this recovery
             // may just have decided its split, and the administrator cannot see it.
             let is_lost = match map.partition(child.group) {
@@ -167,7 +190,9 @@ impl Worker {
                 None => self.survivors(&child, responds).is_ok(),
             };
             if !exists && is_lost {
-                self.recover_from_state(now, child, state);
+                // The state has the parent's log indexes, and the child's new history must begin above them.
+                let start = child.start.max(state.applied());
+                self.recover_from_state(now, ViewStart { history, start, ..child }, state);
             }
         }
         // The administrator sees only the groups in the map, so split-off groups that the map lacks are recovered with
@@ -179,7 +204,8 @@ impl Worker {
             unmapped.filter(|own| own.slots().is_some_and(is_inside)).map(Group::began).collect();
         for child in children {
             if self.check_lost(map, &child, responds).is_ok() {
-                self.recover_replica(now, map, child, responds);
+                let lost = child.history;
+                self.recover_replica(now, map, child, lost, responds);
             }
         }
     }
@@ -210,6 +236,12 @@ impl Worker {
         self.withhold_recovery(group.id());
         self.insert(group, None);
     }
+}
+
+/// Whether the recovery of group `id` needs a replica that has freed its state. Groups that the map lacks are recovered along
+/// with their parents.
+fn lacks_state(map: &PartitionMap, id: GroupId, own: &Group) -> bool {
+    own.is_emptied() && (own.id() == id || map.partition(own.id()).is_none())
 }
 
 /// The partitions other than `group` whose first slot lies in `slots`, in descending order.
