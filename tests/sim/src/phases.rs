@@ -271,7 +271,7 @@ fn no_refusals(world: &World, healed_at: u64) -> Check {
         if !group.is_some_and(|group| live.contains_key(&group)) {
             continue;
         }
-        let bad = (op.status == Status::Pending || world.record.has_failed(op)) && op.start >= calm;
+        let bad = (op.status == Status::Pending || op.is_refused()) && op.start >= calm;
         ensure!(!bad, Live, "operation {at} did not succeed in a healed cluster: {op:?}");
     }
     Ok(())

@@ -100,7 +100,7 @@ impl EvictionChecker {
                 .filter(|(group, it)| it.holders.contains(id) || holder.own.contains(group));
             let used: u64 = held.clone().map(|(_, partition)| partition.bytes).sum();
             holder.past.extend(held.map(|(group, _)| *group));
-            let is_led = node.groups().any(|group| group.leads() && holder.past.contains(&group.id()));
+            let is_led = node.groups().any(|group| group.leads() && group.holders().any(|it| it == *id));
             let reported = node.reported_cache_limit(*id).filter(|_| is_led);
             let limit = reported.map_or(holder.limit, |reported| reported.min(holder.limit));
             holder.surplus = holder.surplus.max(Some(used as i64 - (limit / KEPT_DIVISOR) as i64));
