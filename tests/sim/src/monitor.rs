@@ -109,6 +109,7 @@ impl Monitor {
             self.clusters.check(who, &daemon.node)?;
             let evictions = &world.record.references.evictions;
             if !evictions.is_empty() || !daemon.node.shared().caches().is_empty() {
+                self.evictions.note_history(&world.record.history.ops);
                 self.evictions.check(&daemon.node, evictions)?;
             }
         }

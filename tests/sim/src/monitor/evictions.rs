@@ -13,6 +13,7 @@ use haystack_wire::ids::{GroupId, LogIndex, NodeId};
 
 use crate::check::model::Eviction;
 use crate::check::{Check, ensure};
+use crate::history::Op;
 
 /// Caches keep at least the limit divided by this. Concurrent writes may ask for a third of it.
 const KEPT_DIVISOR: u64 = 2;
@@ -44,6 +45,8 @@ pub(crate) struct EvictionChecker {
     partitions: BTreeMap<GroupId, Partition>,
     /// The length of the longest write.
     longest_write: u64,
+    /// The number of operations in the history that are noted.
+    noted: usize,
     /// The number of evictions that are checked.
     checked: usize,
 }
@@ -52,6 +55,12 @@ impl EvictionChecker {
     /// Notes a log entry. A schedule announces an unusually long write itself, since room is made before that is logged.
     pub(crate) fn note_write(&mut self, len: u64) {
         self.longest_write = self.longest_write.max(len);
+    }
+
+    /// Notes the plain writes that clients have begun, which may wait for room before they are logged.
+    pub(crate) fn note_history(&mut self, ops: &[Op]) {
+        let new = &ops[std::mem::replace(&mut self.noted, ops.len())..];
+        new.iter().for_each(|op| self.note_write(op.length as u64));
     }
 
     /// Checks the evictions that a node has been the first to apply, at the end of its loop iteration.
