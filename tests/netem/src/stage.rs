@@ -31,7 +31,7 @@ const LARGE: usize = 100_000;
 const UNKNOWN_OUTCOMES_MAX: usize = 10;
 /// The interval between a client's operations in scenarios with many clients. Without it, the CPU would be the
 /// bottleneck.
-const PAUSE_OF_MANY: Duration = Duration::from_millis(400);
+const PAUSE_OF_MANY: Duration = Duration::from_millis(800);
 /// A recovery that takes longer than this is logged.
 const LONG: Duration = Duration::from_secs(5);
 const METRICS_PORT: u16 = 9742;
