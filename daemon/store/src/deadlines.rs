@@ -53,7 +53,7 @@ impl Deadlines<'_> {
     }
 
     /// Like [`Self::is_expired`], for a caller that has the key's deadline.
-    #[inline]
+    #[inline(always)]
     pub(super) fn has_passed(self, key: &[u8], deadline: Option<u64>) -> bool {
         deadline.is_some_and(|deadline| deadline <= self.0.clock && self.0.row(Table::Locks, key).is_none())
             || self.0.is_flushed(key)

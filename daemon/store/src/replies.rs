@@ -26,6 +26,7 @@ impl Answer {
         }
     }
 
+    #[inline(always)]
     pub(super) fn outcome(&self) -> Outcome {
         match self {
             Self::NeverApplies => Outcome::NeverApplies,

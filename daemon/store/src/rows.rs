@@ -425,6 +425,7 @@ impl<'s> Changing<'s> {
     }
 
     /// Removes the old record from the digest and saves it for frozen states.
+    #[inline]
     fn leave(&mut self, old: Option<Stored<'_>>, digest: &mut Digest) {
         let Some(old) = old else { return };
         match old.term() {

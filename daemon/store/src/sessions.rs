@@ -281,13 +281,10 @@ impl Sessions {
     }
 
     /// Looks up a session for modification.
+    #[inline(always)]
     pub(super) fn open(&mut self, id: SessionId) -> Option<Open<'_>> {
-        // Rehash the oldest changed session, to bound the work of a digest query.
-        if self.changed.len() > CHANGED_LIMIT
-            && let Some(first) = self.changed.pop_front()
-            && let Some(session) = self.map.get_mut(&first)
-        {
-            session.count(first, &mut self.counted);
+        if self.changed.len() > CHANGED_LIMIT {
+            self.count_oldest_change();
         }
         Some(Open {
             id,
@@ -297,6 +294,16 @@ impl Sessions {
             counted: &mut self.counted,
             changed: &mut self.changed,
         })
+    }
+
+    /// Rehashes the oldest changed session, to bound the work of a digest query.
+    #[inline(never)]
+    fn count_oldest_change(&mut self) {
+        if let Some(first) = self.changed.pop_front()
+            && let Some(session) = self.map.get_mut(&first)
+        {
+            session.count(first, &mut self.counted);
+        }
     }
 }
 
@@ -330,6 +337,7 @@ impl Open<'_> {
     }
 
     /// Advances the window to `ack_below` and drops the replies below it.
+    #[inline(always)]
     pub(super) fn acknowledge(&mut self, ack_below: u64) {
         let session = &mut *self.session;
         // The window never moves back, or a delayed copy of an operation whose reply is gone would apply again.
@@ -357,6 +365,7 @@ impl Open<'_> {
     }
 
     /// Caches the reply of an operation that is inside the window and has no reply yet.
+    #[inline(always)]
     pub(super) fn remember(&mut self, reply: CachedReply) {
         let session = &mut *self.session;
         assert_eq!(window(session.ack_below, reply.seq), Window::Inside, "replies are of the window");

@@ -56,6 +56,7 @@ impl<T> ByPattern<T> {
     }
 
     /// Whether any pattern matches a key.
+    #[inline(never)]
     pub fn matches(&self, key: &[u8]) -> bool {
         self.keys.contains_key(key)
             || self.prefixes.range(..=key.len()).any(|(len, map)| map.contains_key(&key[..*len]))
@@ -158,6 +159,7 @@ impl Subscriptions {
         subscription.until = new.until;
     }
 
+    #[inline]
     pub(super) fn matches(&self, key: &[u8]) -> bool {
         !self.is_empty() && self.map.matches(key)
     }

@@ -227,7 +227,7 @@ impl Tree {
     }
 
     /// Applies the change that `decide` returns for the record under `key` in a column.
-    #[inline]
+    #[inline(always)]
     pub(super) fn update<'v, R>(
         &mut self,
         column: Column,
@@ -243,6 +243,7 @@ impl Tree {
     }
 
     /// Where a name is or belongs, and its record. `None` in an empty leaf. Leaves the finger at its key.
+    #[inline(always)]
     fn search(&mut self, name: Name<'_>) -> Option<(Spot, Option<Stored<'_>>)> {
         let Self { root, heap, hints, finger, .. } = self;
         // Only a restore writes the other columns in a row, and it does so in order.

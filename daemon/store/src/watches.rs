@@ -52,6 +52,7 @@ impl Watches<'_> {
     }
 
     /// Whether changes to the key are recorded for a watcher.
+    #[inline]
     pub fn is_watched(self, key: &[u8]) -> bool {
         self.subscriptions.matches(key)
     }

@@ -106,13 +106,13 @@ impl Keyspace {
 
     /// Removes the key if it has expired or been flushed. Called before every change to a key, so that no change builds
     /// on such a value. Returns the deadline that the key still has.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn free_if_expired(&mut self, key: &[u8]) -> Option<u64> {
         self.free_if_passed(key, self.deadlines().get(key))
     }
 
     /// Like [`Self::free_if_expired`], for a caller that has the key's deadline.
-    #[inline]
+    #[inline(always)]
     pub(super) fn free_if_passed(&mut self, key: &[u8], deadline: Option<u64>) -> Option<u64> {
         if !self.deadlines().has_passed(key, deadline) {
             return deadline;

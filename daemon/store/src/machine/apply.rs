@@ -218,6 +218,7 @@ impl Store {
 }
 
 /// Caches a reply in a session, and returns the outcome.
+#[inline(always)]
 fn remember(
     index: LogIndex,
     mut session: Open<'_>,

@@ -150,7 +150,7 @@ impl Cells {
         &bytes[within as usize * self.size()..][..self.size()]
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn get_mut(&mut self, index: u32) -> &mut [u8] {
         let size = self.size();
         let (bytes, within): (&mut [u8], _) = match index.checked_sub(self.paged_from) {

@@ -100,7 +100,7 @@ impl Slab {
     }
 
     /// Sets the length of a packed block, and returns all the bytes that its cell has for it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn resize(&mut self, index: u32, len: usize) -> &mut [u8] {
         let Array::Packed(cells) = &mut self.array else { unreachable!("a large record has no cell") };
         let (padding, rest) = cells.get_mut(index).split_first_mut().expect("a cell is not empty");

@@ -156,10 +156,14 @@ impl Recorder {
     }
 
     /// Records a change by the current entry, if the key is watched.
+    #[inline]
     pub(crate) fn record(&mut self, rows: &mut Rows, key: &[u8], happened: Happened<'_>) {
-        if !self.watches(rows).is_watched(key) {
-            return;
+        if self.watches(rows).is_watched(key) {
+            self.append_change(rows, key, happened);
         }
+    }
+
+    fn append_change(&mut self, rows: &mut Rows, key: &[u8], happened: Happened<'_>) {
         let index = rows.current_version().index;
         let ordinal = if self.last_change.0 == index { self.last_change.1 + 1 } else { 0 };
         self.last_change = (index, ordinal);
