@@ -4,7 +4,7 @@ use bytes::Bytes;
 use haystack_elements::{elements_of, groups_of};
 use haystack_wire::layout::stream::groups::{self, Consumer, Group, Pending};
 use haystack_wire::layout::stream::{Id, Metadata};
-use haystack_wire::message::data::Date;
+use haystack_wire::message::data::{Date, TTL_MAX_MS};
 use haystack_wire::message::rows::{Row, Type};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -15,6 +15,9 @@ use crate::lines::Record;
 /// is inexact, and writing one adds the time of the write.
 const EARLY_MS_MAX: u64 = 100;
 const LATE_MS_MAX: u64 = 1000;
+/// All deadlines beyond this count as equal. A time to live is cut to [`TTL_MAX_MS`] whenever it is read, so the deadline of
+/// such an original seems to move, while that of its copy stays.
+const HORIZON_MS: u64 = TTL_MAX_MS / 2;
 
 /// A summary of one key. It does not depend on how the elements are divided into records.
 #[derive(Debug, Default)]
@@ -59,7 +62,7 @@ impl Digest {
 
     /// Adds a record whose time to live counts from the start of the transfer.
     pub(crate) fn add(&mut self, record: &Record) {
-        self.deadline_ms = record.ttl_ms;
+        self.deadline_ms = record.ttl_ms.map(|ms| ms.min(HORIZON_MS));
         self.date = record.date;
         self.is_whole = record.is_last();
         let Some(part) = &record.part else { return self.sum = hash_string(&record.value) };
@@ -149,11 +152,13 @@ pub(super) fn difference(
 }
 
 /// Whether copying a key again would change nothing. Unlike [`difference`], this accepts no other date, and no copy that
-/// expires noticeably early.
-pub(super) fn is_current(source: &Digest, copy: &Digest, features: Features) -> bool {
+/// expires noticeably early. Either deadline may seem late by up to `read_ms`, the time that both reads took.
+pub(super) fn is_current(source: &Digest, copy: &Digest, read_ms: u64, features: Features) -> bool {
     let has_same_expiry = match (source.deadline_ms, copy.deadline_ms) {
         _ if source.date.is_some() => source.date == copy.date,
-        (Some(theirs), Some(ours)) => theirs <= ours + EARLY_MS_MAX && ours <= theirs + LATE_MS_MAX,
+        (Some(theirs), Some(ours)) => {
+            theirs <= ours + EARLY_MS_MAX + read_ms && ours <= theirs + LATE_MS_MAX + read_ms
+        }
         (theirs, ours) => theirs == ours,
     };
     source.is_whole
@@ -192,11 +197,28 @@ mod tests {
         let [original, early, late, never] =
             [Some(9000), Some(8000), Some(9500), None].map(|ttl| digest("set", r#""a""#, ttl));
         assert_eq!(
-            [&early, &late, &never].map(|copy| is_current(&original, copy, Features::ALL)),
+            [&early, &late, &never].map(|copy| is_current(&original, copy, 0, Features::ALL)),
             [false, true, false]
         );
         let dated = |ms| Digest { date: Date::new(ms), ..digest("set", r#""a""#, Some(9000)) };
-        assert_eq!([7, 8].map(|ms| is_current(&dated(7), &dated(ms), Features::ALL)), [true, false]);
+        assert_eq!([7, 8].map(|ms| is_current(&dated(7), &dated(ms), 0, Features::ALL)), [true, false]);
+    }
+
+    #[test]
+    fn a_slow_read_does_not_make_a_copy_outdated() {
+        let [prompt, delayed] = [9000, 11_000].map(|ttl| digest("set", r#""a""#, Some(ttl)));
+        for (source, copy) in [(&prompt, &delayed), (&delayed, &prompt)] {
+            assert_eq!([500, 2000].map(|ms| is_current(source, copy, ms, Features::ALL)), [false, true]);
+        }
+    }
+
+    #[test]
+    fn a_time_to_live_that_is_cut_to_the_limit_still_matches_its_copy_an_hour_later() {
+        let [original, copy, never] =
+            [Some(TTL_MAX_MS + 3_600_000), Some(TTL_MAX_MS), None].map(|ttl| digest("set", r#""a""#, ttl));
+        assert!(is_current(&original, &copy, 0, Features::ALL));
+        let differs = |copy| difference(Some(&original), Some(copy), 3_600_000, 5000, Features::ALL);
+        assert_eq!([&copy, &never].map(differs), [None, Some("another expiry")]);
     }
 
     #[test]

@@ -37,6 +37,7 @@ impl Follower<'_, '_> {
         names: &[Bytes],
     ) -> Result<Vec<Bytes>, Failure> {
         let reader = self.transfer.reader(database);
+        let begun_ms = reader.elapsed_ms();
         let valid = names.iter().filter(|name| reader.check_name(name).is_ok());
         let copies = self.read_copies(&reader, &Vec::from_iter(valid.map(|name| database.key(name))))?;
         let mut originals = Digests::new();
@@ -46,12 +47,13 @@ impl Follower<'_, '_> {
             records.iter().for_each(|record| originals.entry(record.key.clone()).or_default().add(record));
             self.transfer.progress(&records)
         })?;
+        let read_ms = reader.elapsed_ms() - begun_ms;
         let mut outdated = Vec::new();
         for name in names {
             let key = database.key(name);
             match originals.get(&key).zip(copies.get(&key)) {
                 Some((original, (copy, _)))
-                    if !failed.contains(&key) && is_current(original, copy, server.features()) =>
+                    if !failed.contains(&key) && is_current(original, copy, read_ms, server.features()) =>
                 {
                     self.transfer.report.verified += 1;
                     self.streams.note(database, name, original, server.features())?;

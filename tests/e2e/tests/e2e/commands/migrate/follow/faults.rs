@@ -57,6 +57,18 @@ fn a_remaining_writer_fails_the_import_but_expiry_does_not() {
 }
 
 #[test]
+#[ignore = "tests/run e2e: needs Redis 6.2"]
+fn expiry_in_one_database_does_not_blame_an_endless_key_of_that_name_in_another() {
+    let cluster = cluster();
+    let mut redis = Redis::start_program(std::env::var_os("HAYSTACK_REDIS_6").expect("Redis 6.2"), &[]);
+    // No copy can have such a time to live, and this server tells no dates.
+    redis.run("SELECT 1; SET k v PX 9007199254740993; SELECT 0");
+    let follower = Follower::start(&cluster, &redis.address);
+    redis.run("SET k v PX 500");
+    follower.finish(0);
+}
+
+#[test]
 #[ignore = "tests/run e2e: needs redis-server"]
 fn a_write_to_the_cluster_stops_the_follower_and_is_kept() {
     let (cluster, mut ours) = with_redis_port(&[]);
