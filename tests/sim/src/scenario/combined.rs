@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use haystack_kit::Dice;
-use haystack_wire::link::Congestion;
+use haystack_wire::frame::Class;
+use haystack_wire::link::{self, Congestion};
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 
@@ -181,6 +182,11 @@ fn set_native_workloads(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut
     }
     mix.overflows = drawn(Feature::Eviction).is_some();
     mix.is_short_of_memory |= mix.overflows || drawn(Feature::Full).is_some();
+    // Such writes can fill a page of keys or changes, which does not fit in the small windows of some seeds.
+    if mix.overflows {
+        let class = Class::Client.index();
+        scenario.links.classes[class] = link::Limits::default().classes[class];
+    }
 }
 
 fn set_gateways(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenario) {
