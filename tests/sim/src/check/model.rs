@@ -120,7 +120,7 @@ pub(crate) struct Changed {
     pub(crate) kind: EventKind,
     /// The simulated time at which the first replica applied the change.
     pub(crate) time: u64,
-    /// For an expiry, the index of the next flush. The store may not have freed the key before that.
+    /// The index of the flush that made this deletion, or that next followed this expiry. The key may be freed later.
     pub(crate) flushed_at: Option<u64>,
 }
 

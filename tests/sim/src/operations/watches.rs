@@ -159,6 +159,15 @@ fn reports(event: &Event, changes: &[Changed]) -> bool {
     }
 }
 
+/// Whether `event` reports that the key which a flush deleted in `changes[0]` was freed. Only a watch that began after the
+/// flush learns of the deletion so late.
+fn reports_freeing(event: &Event, changes: &[Changed]) -> bool {
+    let [change, later @ ..] = changes else { return false };
+    let next = later.first().map_or(u64::MAX, |next| next.version.index.0);
+    event.kind == EventKind::Deleted
+        && change.flushed_at.is_some_and(|at| (at..=next).contains(&event.version.index.0))
+}
+
 /// Checks that each watch reported every key's changes in order and without gaps since it was established. With
 /// `is_settled`, it must also have reported the latest change.
 pub(crate) fn check(watches: &[Watch], references: &ReferenceLogs, is_settled: bool) -> Check {
@@ -185,15 +194,20 @@ pub(crate) fn check(watches: &[Watch], references: &ReferenceLogs, is_settled: b
         for (key, events) in seen {
             let past = histories[key];
             let required = past.partition_point(|change| change.time <= established);
-            let may_begin =
-                |at: &usize| past[*at].time >= watch.start || past[*at].kind == EventKind::Expired;
+            let may_begin = |at: &usize| {
+                let change = &past[*at];
+                change.time >= watch.start || change.kind == EventKind::Expired || change.flushed_at.is_some()
+            };
+            let matches = |event: &Event, at: usize| {
+                reports(event, &past[at..]) || at < required && reports_freeing(event, &past[at..])
+            };
             let first = events
                 .first()
-                .and_then(|event| (0..required).filter(may_begin).find(|at| reports(event, &past[*at..])));
+                .and_then(|event| (0..required).filter(may_begin).find(|at| matches(event, *at)));
             let first = first.unwrap_or(required);
             for (at, event) in (first..).zip(&events) {
                 ensure!(
-                    reports(event, &past[at..]),
+                    matches(event, at),
                     Watch,
                     "{what} reports {key:?} as {:?} at {}, but its next change is {:?}",
                     event.kind,

@@ -43,6 +43,9 @@ impl Model {
             .collect();
         for key in keys {
             self.change(index, &key, &Change::Delete);
+            if let Some(deletion) = self.keys.get_mut(&key).and_then(|past| past.last_mut()) {
+                deletion.flushed_at = Some(index);
+            }
             self.flushed.insert(key.clone());
             self.committed.push((key, Change::Delete));
             self.rare.keys_flushed += 1;
