@@ -20,7 +20,7 @@ use super::calls::{all, op};
 use super::counters::number_in;
 use super::io::{Driver, Io, Machine};
 use crate::check::model::Commit;
-use crate::check::model::collections::take_edited;
+use crate::check::model::collections::{Collection, take_edited};
 use crate::check::{Check, Violation, ensure};
 use crate::scenario::{MILLIS, SECONDS};
 
@@ -256,12 +256,8 @@ fn fewest_differences<'a>(file: &'a File, commits: &'a [Commit]) -> BTreeSet<&'a
         {
             candidates.push(different.clone());
         }
-        let edited = take_edited(&mut collections, changes);
-        collections.extend(edited);
+        update_collections(&mut collections, changes);
         for (key, change) in changes {
-            if matches!(change, Change::Put { .. } | Change::Delete) {
-                collections.remove(key);
-            }
             let has_same_rows = match (file.collections.get(key), collections.get(key)) {
                 (Some(saved), Some(collection)) => collection.is_saved_as(saved),
                 (saved, collection) => saved.is_none() && collection.is_none(),
@@ -280,4 +276,22 @@ fn fewest_differences<'a>(file: &'a File, commits: &'a [Commit]) -> BTreeSet<&'a
         }
     }
     candidates.pop().filter(|best| best.len() < different.len()).unwrap_or(different)
+}
+
+/// Applies the changes of one log entry to the collections.
+fn update_collections(collections: &mut BTreeMap<Bytes, Collection>, changes: &[(Bytes, Change)]) {
+    let mut last = BTreeMap::new();
+    for (key, change) in changes {
+        // A deletion that precedes another change of its key is an expiry, and edits start from the state after it.
+        if last.insert(key, change) == Some(&Change::Delete) {
+            collections.remove(key);
+        }
+    }
+    let edited = take_edited(collections, changes);
+    collections.extend(edited);
+    for (key, change) in last {
+        if matches!(change, Change::Put { .. } | Change::Delete) {
+            collections.remove(key);
+        }
+    }
 }
