@@ -255,6 +255,7 @@ table! {
         EvictionNeedsLocalRule => with_seed_0(eviction::an_overflow_on_four_nodes),
         RemovalConfirmedEarly => with_seed_0(eviction::a_rule_that_is_removed_during_an_eviction),
         EvictsUninformed => with_seed_0(eviction::a_node_that_missed_the_removal_of_a_rule),
+        EvictionsRepeated => in_both_modes(eviction::an_eviction_that_applies_late),
         CachesStay => in_both_modes(eviction::a_large_write_into_a_full_cache),
         RoomUnannounced => in_both_modes(eviction::a_large_write_beside_a_full_cache),
         AgesIgnored => in_both_modes(popularity::a_hot_and_a_cold_partition_with_one_leader),
@@ -315,7 +316,6 @@ table! {
         DiscoveredKeyUnchecked => Workload::Redis("dependencies"),
         FenceOnlySamePartition => Workload::Combined([Feature::Redis, Feature::StalledDisks]),
         FlushHidesLaterWrites => Workload::Combined([Feature::Flushes, Feature::Upgrade]),
-        EvictionsRepeated => Workload::Combined([Feature::Eviction, Feature::StalledDisks]),
         LocksEvicted => Workload::Combined([Feature::Locks, Feature::Eviction]),
     }
 }

@@ -100,6 +100,12 @@ impl EvictionChecker {
             }
             if group.leads() {
                 partition.holders = group.holders().collect();
+                // A node is observed only once it has the rules, but its leaders may evict for it before that.
+                for id in group.holders() {
+                    if let Some(limit) = node.reported_cache_limit(id) {
+                        self.holders.entry(id).or_insert_with(|| Holder { limit, ..Holder::default() });
+                    }
+                }
             }
         }
         for (id, holder) in &mut self.holders {

@@ -225,6 +225,29 @@ pub(crate) fn a_node_that_missed_the_removal_of_a_rule(seed: u64, mutations: Mut
     Ok(())
 }
 
+/// The limit falls below a cache's size. A leader whose peers are far away sees the same excess many times before its
+/// first eviction applies, and must evict no more for that.
+pub(crate) fn an_eviction_that_applies_late(seed: u64, mutations: Mutations) -> Check {
+    let evicted_at = |round_trip: u64| -> Result<u64, Violation> {
+        let sim = &mut start(seed, scenario(seed, 3, 3, 1), mutations)?;
+        change(sim, &Change::MemoryLimit(Some(3 * LIMIT)))?;
+        set_rule(sim, "0", true)?;
+        run(sim, writes("key", 0..550))?;
+        super::separate(sim, round_trip);
+        change(sim, &Change::MemoryLimit(Some(2 * LIMIT)))?;
+        sim.pass(10 * SECONDS)?;
+        Ok(evictions(&sim.world))
+    };
+    let (near, far) = (evicted_at(MILLIS)?, evicted_at(200 * MILLIS)?);
+    ensure!(near > 0, Live, "nothing was evicted");
+    ensure!(
+        far <= near + near / 4,
+        Memory,
+        "a leader evicted {far} keys with distant peers, and {near} with near ones"
+    );
+    Ok(())
+}
+
 /// Writes far more than the room that caches keep free. Neither partition is led by the node that lacks the room.
 fn write_large(seed: u64, mutations: Mutations, key: &str) -> Check {
     let sim = &mut start(seed, scenario(seed, 3, 3, 4), mutations)?;
