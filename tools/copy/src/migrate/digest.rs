@@ -11,10 +11,10 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::server::Features;
 use crate::lines::Record;
 
-/// Without dates, a copy is current if it expires at most this much before or after its original. Reading a time to live
-/// is inexact, and writing one adds the time of the write.
+/// A copied key expires later than its original by the time that its write took, which can include a change of leader.
+pub(super) const EXPIRY_TOLERANCE_MS: u64 = 5000;
+/// Without dates, a current copy may seem to expire this much before its original, since reading a time to live is inexact.
 const EARLY_MS_MAX: u64 = 100;
-const LATE_MS_MAX: u64 = 1000;
 /// All deadlines beyond this count as equal. A time to live is cut to [`TTL_MAX_MS`] whenever it is read, so the deadline of
 /// such an original seems to move, while that of its copy stays.
 const HORIZON_MS: u64 = TTL_MAX_MS / 2;
@@ -157,7 +157,7 @@ pub(super) fn is_current(source: &Digest, copy: &Digest, read_ms: u64, features:
     let has_same_expiry = match (source.deadline_ms, copy.deadline_ms) {
         _ if source.date.is_some() => source.date == copy.date,
         (Some(theirs), Some(ours)) => {
-            theirs <= ours + EARLY_MS_MAX + read_ms && ours <= theirs + LATE_MS_MAX + read_ms
+            theirs <= ours + EARLY_MS_MAX + read_ms && ours <= theirs + EXPIRY_TOLERANCE_MS + read_ms
         }
         (theirs, ours) => theirs == ours,
     };
@@ -206,9 +206,19 @@ mod tests {
 
     #[test]
     fn a_slow_read_does_not_make_a_copy_outdated() {
-        let [prompt, delayed] = [9000, 11_000].map(|ttl| digest("set", r#""a""#, Some(ttl)));
-        for (source, copy) in [(&prompt, &delayed), (&delayed, &prompt)] {
-            assert_eq!([500, 2000].map(|ms| is_current(source, copy, ms, Features::ALL)), [false, true]);
+        let [original, early, late] = [9000, 7000, 16_000].map(|ttl| digest("set", r#""a""#, Some(ttl)));
+        for copy in [&early, &late] {
+            assert_eq!([500, 2000].map(|ms| is_current(&original, copy, ms, Features::ALL)), [false, true]);
+        }
+    }
+
+    #[test]
+    fn a_slowly_written_copy_is_current_exactly_if_it_passes_verification() {
+        let original = digest("set", r#""a""#, Some(9000));
+        for delay in [0, 2000, EXPIRY_TOLERANCE_MS, EXPIRY_TOLERANCE_MS + 1] {
+            let copy = digest("set", r#""a""#, Some(9000 + delay));
+            let found = difference(Some(&original), Some(&copy), 0, EXPIRY_TOLERANCE_MS, Features::ALL);
+            assert_eq!(is_current(&original, &copy, 0, Features::ALL), found.is_none(), "{delay}");
         }
     }
 

@@ -14,7 +14,7 @@ use haystack_client::{BlockingClient, Connection, Entry, ListOptions};
 use haystack_wire::database::Database;
 
 use super::databases::Size;
-use super::digest::{Digest, difference};
+use super::digest::{Digest, EXPIRY_TOLERANCE_MS, difference};
 use super::direction::Direction;
 use super::evictions::{ClusterEvictions, RedisEvictions};
 use super::keys::{Batch, Limits, Reader};
@@ -35,8 +35,6 @@ pub(super) use follow::Follower;
 
 /// The number of the cluster's keys that are looked up in Redis at once.
 const LOOKUP_KEYS: usize = 2048;
-/// A copied key expires later than its original by the time that its write took, which can include a change of leader.
-const EXPIRY_TOLERANCE_MS: u64 = 5000;
 
 pub(super) struct Transfer<'a> {
     context: &'a Context,

@@ -10,12 +10,12 @@ use haystack_client::{Condition, Op, Txn, Version};
 use haystack_wire::database::Database;
 use haystack_wire::message::data::Test;
 
-use super::super::super::digest::{Digest, difference, is_current};
+use super::super::super::digest::{Digest, EXPIRY_TOLERANCE_MS, difference, is_current};
 use super::super::super::keys::{Batch, Reader};
 use super::super::super::report::{Cause, Problem};
 use super::super::super::server::{Presence, Server};
 use super::super::import::Stored;
-use super::super::{EXPIRY_TOLERANCE_MS, name_of, read_timed};
+use super::super::{name_of, read_timed};
 use super::Follower;
 use crate::clock::now;
 use crate::collections::reader::{self, batches};
@@ -27,6 +27,8 @@ type Digests = HashMap<Bytes, Digest>;
 
 /// An element, or a key, costs about as much time as this many bytes.
 const ELEMENT_WEIGHT: u64 = 200;
+/// The most that reading other keys excuses of a difference between two deadlines.
+const SHARED_READ_MS_MAX: u64 = 1000;
 
 impl Follower<'_, '_> {
     /// Those of `names` that are not known to be equal on both sides.
@@ -48,15 +50,18 @@ impl Follower<'_, '_> {
             self.transfer.progress(&records)
         })?;
         let read_ms = reader.elapsed_ms() - begun_ms;
+        let excused_ms = if names.len() == 1 { read_ms } else { read_ms.min(SHARED_READ_MS_MAX) };
         let mut outdated = Vec::new();
         for name in names {
             let key = database.key(name);
-            match originals.get(&key).zip(copies.get(&key)) {
-                Some((original, (copy, _)))
-                    if !failed.contains(&key) && is_current(original, copy, read_ms, server.features()) =>
-                {
+            match originals.get(&key).zip(copies.get(&key)).filter(|_| !failed.contains(&key)) {
+                Some((original, (copy, _))) if is_current(original, copy, excused_ms, server.features()) => {
                     self.transfer.report.verified += 1;
                     self.streams.note(database, name, original, server.features())?;
+                }
+                // Only a read of this key alone tells a changed deadline from the delay of a slow batch.
+                Some((original, (copy, _))) if is_current(original, copy, read_ms, server.features()) => {
+                    outdated.extend(self.outdated(server, database, std::slice::from_ref(name))?);
                 }
                 _ => outdated.push(name.clone()),
             }
@@ -210,7 +215,7 @@ impl Follower<'_, '_> {
         Ok(())
     }
 
-    fn versions(&mut self, keys: &[Bytes]) -> Result<Vec<Option<Version>>, Failure> {
+    pub(super) fn versions(&mut self, keys: &[Bytes]) -> Result<Vec<Option<Version>>, Failure> {
         let versions = reader::versions(&mut self.transfer.connection, keys);
         versions.map_err(|error| self.transfer.context.failure(&error, false))
     }

@@ -76,15 +76,20 @@ impl Follower<'_, '_> {
         }
         self.visit_named(names, |this, server, database, names| {
             let outdated = this.outdated(server, database, names)?;
+            if !outdated.is_empty() {
+                this.transfer.evictions.update(this.transfer.context)?;
+            }
             let mut absent = Vec::new();
             for (name, presence) in server.look_up(outdated)? {
-                if presence != Presence::Absent {
-                    this.transfer.report.add(database, &database.key(&name), Cause::Changed.with(LATE));
-                } else if this.transfer.reader(database).check_name(&name).is_ok() {
+                let key = database.key(&name);
+                let is_valid = this.transfer.reader(database).check_name(&name).is_ok();
+                if presence != Presence::Absent && !(is_valid && this.may_be_evicted(&key)?) {
+                    this.transfer.report.add(database, &key, Cause::Changed.with(LATE));
+                } else if is_valid {
                     absent.push(name);
                 }
             }
-            // This excuses a copy that is about to expire too, or whose original was evicted.
+            // This excuses a copy that is about to expire too, and a key that either side has evicted.
             this.transfer.compare(server, database, absent, Cause::Changed).map(drop)
         })?;
         // A write can leave no difference, as when a worker takes a new job at once. Its writer is still running.
@@ -97,6 +102,11 @@ impl Follower<'_, '_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether the cluster lacks a key that it would be free to evict, at least with a time to live.
+    fn may_be_evicted(&mut self, key: &Bytes) -> Result<bool, Failure> {
+        Ok(self.transfer.evictions.covers(key, true) && self.versions(std::slice::from_ref(key))? == [None])
     }
 
     /// Whether every database with keys is copied. Otherwise other applications may keep using the source.

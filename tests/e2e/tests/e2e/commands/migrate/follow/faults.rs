@@ -70,6 +70,19 @@ fn expiry_in_one_database_does_not_blame_an_endless_key_of_that_name_in_another(
 
 #[test]
 #[ignore = "tests/run e2e: needs redis-server"]
+fn expiry_in_one_database_does_not_blame_an_evicted_key_of_that_name_in_another() {
+    let (cluster, _) = caches::small_cache(&[]);
+    let mut redis = Redis::start(&[]);
+    caches::write_pages(&mut redis.connection, "page", 300);
+    let follower = Follower::start(&cluster, &format!("{}/0", redis.address));
+    let namesakes = "local names = redis.call('keys', '*') redis.call('select', 1) \
+        for at, name in ipairs(names) do redis.call('set', name, 1, 'px', 500 + at * 4) end";
+    redis::cmd("EVAL").arg((namesakes, 0)).exec(&mut redis.connection).unwrap();
+    follower.finish(0);
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn a_write_to_the_cluster_stops_the_follower_and_is_kept() {
     let (cluster, mut ours) = with_redis_port(&[]);
     let mut redis = Redis::start(&[]);
