@@ -196,7 +196,10 @@ pub(crate) fn check(watches: &[Watch], references: &ReferenceLogs, is_settled: b
             let required = past.partition_point(|change| change.time <= established);
             let may_begin = |at: &usize| {
                 let change = &past[*at];
-                change.time >= watch.start || change.kind == EventKind::Expired || change.flushed_at.is_some()
+                // A flushed key is freed by its next change at the latest.
+                let is_unfreed = change.flushed_at.is_some()
+                    && past.get(at + 1).is_none_or(|next| next.time >= watch.start);
+                change.time >= watch.start || change.kind == EventKind::Expired || is_unfreed
             };
             let matches = |event: &Event, at: usize| {
                 reports(event, &past[at..]) || at < required && reports_freeing(event, &past[at..])

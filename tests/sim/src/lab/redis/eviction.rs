@@ -239,7 +239,7 @@ pub(crate) fn an_eviction_that_applies_late(seed: u64, mutations: Mutations) -> 
         Ok(evictions(&sim.world))
     };
     let (near, far) = (evicted_at(MILLIS)?, evicted_at(200 * MILLIS)?);
-    ensure!(near > 0, Live, "nothing was evicted");
+    ensure!(near > 0 && far > 0, Live, "nothing was evicted");
     ensure!(
         far <= near + near / 4,
         Memory,
