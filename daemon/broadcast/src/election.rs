@@ -24,7 +24,8 @@
 //! - **A local stall is not blamed on peers.** A failed round that ends over half a period late is ignored, but not
 //!   twice in a row. A replica whose round is overdue does not report itself happy.
 //! - **A healthy leader regains a stranded replica.** A replica is stranded if it promised the higher ballot of a
-//!   failed candidate. After two rounds the leader raises its own ballot instead of being deposed.
+//!   failed candidate. After two rounds the leader raises its own ballot instead of being deposed. It also does so if that
+//!   ballot is only known, as when its candidate crashed before it had promised anything.
 //! - **A leader that is not happy for two rounds steps down** only if it knows a higher ballot or has lost its quorum.
 //!   A stalled leader keeps its role and reports being unhappy until another replica takes over.
 //!

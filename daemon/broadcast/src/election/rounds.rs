@@ -379,11 +379,12 @@ impl Election {
     fn judge_leader(&mut self, now: Instant, happy: bool, state: &State) {
         let Some(ballot) = state.leads() else { return };
         let stranding = |peer: &Peer| peer.answered >= self.round && peer.promised > ballot;
-        // A leader that released its leases for a transfer that then failed needs a new ballot to obtain leases again.
-        // That must wait for prompt disks, since reads stop until the ballot is promised.
-        let kept =
-            self.has_released(ballot) && self.has_prompt_majority(|peer| peer.answered >= self.round, state);
-        let strands = happy && state.may_lead && (kept || self.peers.iter().any(stranding));
+        // A failed transfer has released this ballot's leases. And replicas that know a failed candidate's higher ballot grant
+        // no leases and refuse transfers, even if none has promised it.
+        let is_spent = self.has_released(ballot) || self.highest > ballot;
+        // The new ballot must wait for prompt disks, since reads stop until it is promised.
+        let renews = is_spent && self.has_prompt_majority(|peer| peer.answered >= self.round, state);
+        let strands = happy && state.may_lead && (renews || self.peers.iter().any(stranding));
         self.stranded = if strands { self.stranded.saturating_add(1) } else { 0 };
         if self.stranded >= PATIENCE {
             // A stranded peer cannot take back its promise, so only a higher ballot can include it again.

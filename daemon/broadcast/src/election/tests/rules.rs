@@ -405,6 +405,23 @@ fn leadership_transfer_is_accepted_only_from_current_leader() {
 }
 
 #[test]
+fn leader_outbids_a_ballot_that_nobody_has_promised() {
+    for (known, expected) in [(ballot(3, 0), None), (ballot(4, 2), Some(5))] {
+        let mut bench = Bench::new(3).follows(3, 0);
+        bench.state.leading = Some(ballot(3, 0));
+        bench.state.progressing = true;
+        bench.answer_to(2, known);
+        for _ in 0..2 {
+            assert!(bench.led().is_empty(), "the candidate gets its two rounds");
+            bench.ack(1, ballot(3, 0), true);
+            bench.ack(2, ballot(3, 0), true);
+            bench.end_round();
+        }
+        assert_eq!(bench.led().first().map(|ballot| ballot.n), expected);
+    }
+}
+
+#[test]
 fn leadership_transfer_is_sent_only_by_leader_to_group_member() {
     let mut bench = Bench::new(3).follows(3, 0);
     bench.outputs.clear();
