@@ -48,7 +48,19 @@ pub(crate) fn await_placement(sim: &mut Cluster) -> Check {
         sim.pass(STEP)?;
     }
     sim.world.coverage.add("live", "order_after_ms", (sim.world.now() - healed_at) / MILLIS);
+    // A leader rightly keeps to a peer's old memory limit until their link has recovered, and has carried the new one.
+    sim.require(SETTLED_WITHIN, "the nodes report their limits", are_limits_known)?;
     write_everywhere(sim)
+}
+
+/// Whether no node underrates a peer's memory limit by half or more. Reports omit small changes.
+fn are_limits_known(world: &World) -> bool {
+    let members = running(world);
+    let nodes = || members.values().filter_map(|at| Some(&world.hosts[*at].daemon()?.node));
+    nodes().all(|peer| {
+        let mut reports = nodes().filter_map(|node| node.reported_cache_limit(peer.id()));
+        reports.all(|limit| limit >= peer.cache_limit() / 2)
+    })
 }
 
 /// Describes the first deviation from the intended placement, if any.
