@@ -238,7 +238,8 @@ pub(crate) fn an_eviction_that_applies_late(seed: u64, mutations: Mutations) -> 
         sim.pass(10 * SECONDS)?;
         Ok(evictions(&sim.world))
     };
-    let (near, far) = (evicted_at(MILLIS)?, evicted_at(200 * MILLIS)?);
+    let near = evicted_at(MILLIS)?;
+    let far = evicted_at(200 * MILLIS)?;
     ensure!(near > 0 && far > 0, Live, "nothing was evicted");
     ensure!(
         far <= near + near / 4,
