@@ -182,6 +182,8 @@ pub struct State {
     /// Until when this replica must not campaign, because it has granted a lease or may have granted one before a
     /// restart.
     pub leased_until: Option<Instant>,
+    /// Whether the leader cannot release that lease, as after a restart, when its holder is unknown.
+    pub is_lease_foreign: bool,
 }
 
 /// The fields of a [`State`] that decide whether a replica is healthy.

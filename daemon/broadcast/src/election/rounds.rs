@@ -271,7 +271,9 @@ impl Election {
         } else {
             self.peers.majority(answers)
         };
-        if !is_leader || !state.may_lead || !can_win {
+        // A ballot without a campaign would only make the other replicas refuse the leader's next request.
+        let can_campaign = state.may_lead && !state.is_lease_foreign;
+        if !is_leader || !can_campaign || !can_win {
             self.stats.drop_hand_over += 1;
             return;
         }
@@ -381,7 +383,7 @@ impl Election {
         let stranding = |peer: &Peer| peer.answered >= self.round && peer.promised > ballot;
         // A failed transfer has released this ballot's leases. And replicas that know a failed candidate's higher ballot grant
         // no leases and refuse transfers, even if none has promised it.
-        let is_spent = self.has_released(ballot) || self.highest > ballot;
+        let is_spent = self.has_released(ballot) || (self.highest > ballot && self.round >= self.rise);
         // The new ballot must wait for prompt disks, since reads stop until it is promised.
         let renews = is_spent && self.has_prompt_majority(|peer| peer.answered >= self.round, state);
         let strands = happy && state.may_lead && (renews || self.peers.iter().any(stranding));

@@ -183,5 +183,6 @@ fn state(core: &Broadcast) -> State {
         is_disk_slow: false,
         may_lead: false,
         leased_until: None,
+        is_lease_foreign: false,
     }
 }

@@ -174,6 +174,7 @@ impl Replica {
             Role::Leader { ballot, .. } => Some(ballot),
             Role::Follower { .. } => None,
         };
+        let leased_until = self.broadcast.leased_until(now, self.me);
         election::State {
             promised: self.broadcast.promised(),
             accepted_round: self.broadcast.accepted_round(),
@@ -186,7 +187,9 @@ impl Replica {
                 && self.applying != Applying::Paused
                 && self.broadcast.can_lead()
                 && !self.broadcast.shortage().is_blocked,
-            leased_until: self.broadcast.leased_until(now, self.me),
+            leased_until,
+            is_lease_foreign: leased_until.is_some()
+                && self.broadcast.leased_until(now, self.broadcast.promised().node).is_some(),
         }
     }
 

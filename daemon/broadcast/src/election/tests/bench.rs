@@ -40,6 +40,7 @@ impl Bench {
             is_disk_slow: false,
             may_lead: true,
             leased_until: None,
+            is_lease_foreign: false,
         };
         let mut bench =
             Self { now, election: Election::new(config, now, Rng::from_u64(1)), state, outputs: Vec::new() };

@@ -172,6 +172,7 @@ impl Harness for ElectionSim {
                 is_disk_slow: false,
                 may_lead: true,
                 leased_until: None,
+                is_lease_foreign: false,
             };
             let (ready, adoption, promises, received, confirmed) = Default::default();
             sim.add(Replica { election, state, ready, adoption, promises, received, confirmed });

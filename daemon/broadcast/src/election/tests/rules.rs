@@ -399,6 +399,7 @@ fn leadership_transfer_is_accepted_only_from_current_leader() {
     refused(&|bench| _ = bench.answer_to(1, ballot(4, 1)), 1, ballot(4, 1), 3);
     refused(&|bench| _ = bench.answer_to(1, ballot(4, 1)), 1, ballot(3, 1), 3);
     refused(&|bench| bench.state.may_lead = false, 1, ballot(3, 1), 3);
+    refused(&|bench| bench.state.is_lease_foreign = true, 1, ballot(3, 1), 3);
     refused(&|bench| bench.state.promised = ballot(5, 2), 1, ballot(3, 1), 3);
     // One response is not a majority of five.
     refused(&|_| {}, 1, ballot(3, 1), 5);
@@ -411,8 +412,8 @@ fn leader_outbids_a_ballot_that_nobody_has_promised() {
         bench.state.leading = Some(ballot(3, 0));
         bench.state.progressing = true;
         bench.answer_to(2, known);
-        for _ in 0..2 {
-            assert!(bench.led().is_empty(), "the candidate gets its two rounds");
+        for _ in 0..3 {
+            assert!(bench.led().is_empty(), "the candidate gets two whole rounds");
             bench.ack(1, ballot(3, 0), true);
             bench.ack(2, ballot(3, 0), true);
             bench.end_round();
