@@ -74,16 +74,20 @@ impl Follower<'_, '_> {
         if before.stream_changes() != after.stream_changes() {
             names.extend(self.changed_streams()?);
         }
+        // A new key looks like an evicted one. Only the count of messages below tells them apart.
+        let counts_messages = self.copies_all_databases(after);
         self.visit_named(names, |this, server, database, names| {
             let outdated = this.outdated(server, database, names)?;
-            if !outdated.is_empty() {
+            if counts_messages && !outdated.is_empty() {
                 this.transfer.evictions.update(this.transfer.context)?;
             }
             let mut absent = Vec::new();
             for (name, presence) in server.look_up(outdated)? {
                 let key = database.key(&name);
                 let is_valid = this.transfer.reader(database).check_name(&name).is_ok();
-                if presence != Presence::Absent && !(is_valid && this.may_be_evicted(&key)?) {
+                if presence != Presence::Absent
+                    && !(counts_messages && is_valid && this.may_be_evicted(&key)?)
+                {
                     this.transfer.report.add(database, &key, Cause::Changed.with(LATE));
                 } else if is_valid {
                     absent.push(name);
@@ -93,9 +97,7 @@ impl Follower<'_, '_> {
             this.transfer.compare(server, database, absent, Cause::Changed).map(drop)
         })?;
         // A write can leave no difference, as when a worker takes a new job at once. Its writer is still running.
-        if self.copies_all_databases(after)
-            && !self.transfer.report.causes().any(|cause| cause == Cause::Changed)
-        {
+        if counts_messages && !self.transfer.report.causes().any(|cause| cause == Cause::Changed) {
             let database = self.used.first().copied().unwrap_or_default();
             for (name, detail) in unexplained(&late, before, after) {
                 self.transfer.report.add(database, &database.key(name), Cause::Changed.with(detail));

@@ -74,11 +74,32 @@ fn expiry_in_one_database_does_not_blame_an_evicted_key_of_that_name_in_another(
     let (cluster, _) = caches::small_cache(&[]);
     let mut redis = Redis::start(&[]);
     caches::write_pages(&mut redis.connection, "page", 300);
-    let follower = Follower::start(&cluster, &format!("{}/0", redis.address));
+    redis.run("SELECT 1; SET other v; SELECT 0");
+    let follower = Follower::start(&cluster, &redis.address);
     let namesakes = "local names = redis.call('keys', '*') redis.call('select', 1) \
         for at, name in ipairs(names) do redis.call('set', name, 1, 'px', 500 + at * 4) end";
     redis::cmd("EVAL").arg((namesakes, 0)).exec(&mut redis.connection).unwrap();
     follower.finish(0);
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn a_remaining_writer_of_new_keys_is_not_mistaken_for_eviction() {
+    for database in ["", "/0"] {
+        let (cluster, _) = caches::small_cache(&[]);
+        let mut redis = Redis::start(&[]);
+        caches::write_pages(&mut redis.connection, "page", 300);
+        redis.run("SELECT 1; SET other v; SELECT 0");
+        let follower = Follower::start(&cluster, &format!("{}{database}", redis.address));
+        let mut writer = redis.connect();
+        let mut count = 0;
+        let write = || {
+            count += 1;
+            call(&mut writer, &format!("SET new{count} v"))
+        };
+        let report = while_writing(write, || follower.finish(1));
+        assert!(problems(&report)["changed"].is_u64(), "{report}");
+    }
 }
 
 #[test]
