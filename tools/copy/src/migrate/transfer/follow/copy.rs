@@ -27,7 +27,7 @@ type Digests = HashMap<Bytes, Digest>;
 
 /// An element, or a key, costs about as much time as this many bytes.
 const ELEMENT_WEIGHT: u64 = 200;
-/// The most that reading other keys excuses of a difference between two deadlines.
+/// The most that a batch's read time adds to the tolerance for one key's deadline.
 const SHARED_READ_MS_MAX: u64 = 1000;
 
 impl Follower<'_, '_> {
@@ -215,7 +215,7 @@ impl Follower<'_, '_> {
         Ok(())
     }
 
-    pub(super) fn versions(&mut self, keys: &[Bytes]) -> Result<Vec<Option<Version>>, Failure> {
+    fn versions(&mut self, keys: &[Bytes]) -> Result<Vec<Option<Version>>, Failure> {
         let versions = reader::versions(&mut self.transfer.connection, keys);
         versions.map_err(|error| self.transfer.context.failure(&error, false))
     }

@@ -81,20 +81,21 @@ impl Follower<'_, '_> {
             if counts_messages && !outdated.is_empty() {
                 this.transfer.evictions.update(this.transfer.context)?;
             }
-            let mut absent = Vec::new();
+            let mut doubtful = Vec::new();
             for (name, presence) in server.look_up(outdated)? {
                 let key = database.key(&name);
+                // The cluster cannot have evicted a key whose name it refuses.
                 let is_valid = this.transfer.reader(database).check_name(&name).is_ok();
-                if presence != Presence::Absent
-                    && !(counts_messages && is_valid && this.may_be_evicted(&key)?)
-                {
+                let may_be_evicted =
+                    counts_messages && is_valid && this.transfer.evictions.covers(&key, true);
+                if presence != Presence::Absent && !may_be_evicted {
                     this.transfer.report.add(database, &key, Cause::Changed.with(LATE));
                 } else if is_valid {
-                    absent.push(name);
+                    doubtful.push(name);
                 }
             }
             // This excuses a copy that is about to expire too, and a key that either side has evicted.
-            this.transfer.compare(server, database, absent, Cause::Changed).map(drop)
+            this.transfer.compare(server, database, doubtful, Cause::Changed).map(drop)
         })?;
         // A write can leave no difference, as when a worker takes a new job at once. Its writer is still running.
         if counts_messages && !self.transfer.report.causes().any(|cause| cause == Cause::Changed) {
@@ -104,11 +105,6 @@ impl Follower<'_, '_> {
             }
         }
         Ok(())
-    }
-
-    /// Whether the cluster lacks a key that it would be free to evict, at least with a time to live.
-    fn may_be_evicted(&mut self, key: &Bytes) -> Result<bool, Failure> {
-        Ok(self.transfer.evictions.covers(key, true) && self.versions(std::slice::from_ref(key))? == [None])
     }
 
     /// Whether every database with keys is copied. Otherwise other applications may keep using the source.
