@@ -186,11 +186,7 @@ impl DirectoryMachine {
         }
         let map = self.map.as_ref().ok_or(Rejection::Founding)?;
         let reported = (report.history, report.view);
-        let known = match map.partition(group) {
-            _ if group == GroupId::DIRECTORY => (map.history, map.directory.view),
-            Some(partition) => (partition.history, partition.view),
-            None => return Err(Rejection::GroupUnknown),
-        };
+        let known = map.view_of(group).ok_or(Rejection::GroupUnknown)?;
         let parts = parts(map, report, new)?;
         // Reports can be delayed or repeated, and the map must never return to an earlier view.
         if reported < known || (reported == known && parts.is_empty()) {

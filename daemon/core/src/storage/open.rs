@@ -495,10 +495,15 @@ pub(super) fn read_identity(disk: &mut dyn Disk) -> Result<IdentityRecord, Error
 /// Whether a node without replicas should keep its ID. A node that was drained, or never learned of its admission, may
 /// have been removed from the cluster without knowing it.
 fn needs_id(persisted: &IdentityRecord, contents: &Contents) -> bool {
-    match &contents.metadata.map {
-        Some(map) => map
-            .record(contents.manifest.node)
-            .is_some_and(|own| !matches!(own.state, NodeState::Draining | NodeState::Gone)),
-        None => matches!(persisted.grant, Grant::Granted { .. } | Grant::Founded { .. }),
-    }
+    let Some(map) = &contents.metadata.map else {
+        return matches!(persisted.grant, Grant::Granted { .. } | Grant::Founded { .. });
+    };
+    // Until the map records a view, the node that closed the previous one may be alone in knowing of it. The other
+    // replicas then ask that ID for the view. If the node was removed after all, it learns that by gossip.
+    let mut views = contents.metadata.retired.values().filter_map(|retired| retired.next.as_ref());
+    let is_ahead_of_map = views.any(|next| map.view_of(next.group) < Some((next.history, next.view)));
+    map.record(contents.manifest.node).is_some_and(|own| match own.state {
+        NodeState::Draining => is_ahead_of_map,
+        state => state != NodeState::Gone,
+    })
 }

@@ -6,7 +6,7 @@ use super::{
     GROUPS_LIMIT, NAME_LIMIT, NODES_LIMIT, NodeInfo, NodeRecord, Partition, PartitionMap, REPLICAS_LIMIT,
 };
 use crate::codec::DecodeError;
-use crate::ids::{GroupId, HistoryId, NodeId, Slot};
+use crate::ids::{GroupId, HistoryId, NodeId, Slot, ViewId};
 use crate::slot::SLOTS;
 
 impl PartitionMap {
@@ -49,6 +49,14 @@ impl PartitionMap {
             return Some(&self.directory.replicas);
         }
         self.partition(group).map(|partition| &*partition.replicas)
+    }
+
+    /// A group's history and view.
+    pub fn view_of(&self, group: GroupId) -> Option<(HistoryId, ViewId)> {
+        if group == GroupId::DIRECTORY {
+            return Some((self.history, self.directory.view));
+        }
+        self.partition(group).map(|partition| (partition.history, partition.view))
     }
 
     /// Checks that the partitions cover all slots exactly once and in order, that each has a unique data group and

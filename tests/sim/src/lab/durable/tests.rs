@@ -9,6 +9,7 @@ use haystack_kit::{Disk, Rot};
 use haystack_wire::ids::{GroupId, HistoryId};
 use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminRequest;
+use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::Order;
 use haystack_wire::rng::Rng;
 
@@ -133,6 +134,51 @@ fn damaged_log_segment_is_readable_up_to_the_damage() {
         assert_eq!(entries_after(&|disk| disk.rot(path, Rot::Truncate, offset).unwrap()), (expected, true));
         assert_eq!(entries_after(&|disk| disk.unreadable = Some((path.clone(), offset))), (expected, true));
     }
+}
+
+/// The node closes its last view and loses power before the announcement arrives. Its successor waits for that
+/// announcement, and nobody else can make it.
+#[test]
+#[ignore = "tests/run simulations"]
+fn a_drained_node_keeps_its_id_while_it_alone_knows_of_a_view() {
+    let mut scenario = scenario(4, 4);
+    scenario.shape.degree = 1;
+    let mut sim = start(1, scenario);
+    let at = sim.world.daemons().find(|at| sim.world.replica(*at, GroupId::DIRECTORY).is_none()).unwrap();
+    let node = sim.world.id_at(at).unwrap();
+    let group = sim.world.hosts[at].daemon().unwrap().node.groups().next().unwrap().id();
+    let others: Vec<usize> = sim.world.daemons().filter(|other| *other != at).collect();
+    let run_until = |sim: &mut Cluster, condition: &dyn Fn(&World) -> bool| {
+        while !condition(&sim.world) {
+            assert!(sim.world.now() < 60 * SECONDS, "the partition does not move: {}", sim.world);
+            sim.pass(MILLIS / 20).unwrap();
+        }
+    };
+    // The future learner is cut off until the node has the map in which it is draining.
+    let learner = others[0];
+    sim.world.net.cut_both(at, learner);
+    submit_order(&mut sim, &Order::Drain { node }).unwrap();
+    run_until(&mut sim, &|world| {
+        let map = world.hosts[at].daemon().unwrap().node.map().unwrap();
+        map.record(node).unwrap().state == NodeState::Draining
+    });
+    sim.heal(|_| true);
+    // The first view change adds the learner, and the second removes the node.
+    run_until(&mut sim, &|world| {
+        world.replica(learner, group).is_some_and(|own| own.votes() && own.broadcast().stopped())
+    });
+    others.iter().for_each(|other| sim.world.net.cut(at, *other));
+    run_until(&mut sim, &|world| world.replica(at, group).is_none());
+    sim.pass(500 * MILLIS).unwrap();
+    sim.cut_power(&[at]);
+    sim.await_state("the host is back", |world| world.id_at(at).is_some()).unwrap();
+    assert_eq!(sim.world.id_at(at), Some(node));
+    finish(&mut sim).unwrap();
+
+    // Once the node has stored a map with that view, it may rejoin as a new node.
+    sim.pass(SECONDS).unwrap();
+    sim.world.restart(at);
+    sim.await_state("the node has a new id", |world| world.id_at(at).is_some_and(|new| new != node)).unwrap();
 }
 
 #[test]
