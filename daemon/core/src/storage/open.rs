@@ -498,10 +498,9 @@ fn needs_id(persisted: &IdentityRecord, contents: &Contents) -> bool {
     let Some(map) = &contents.metadata.map else {
         return matches!(persisted.grant, Grant::Granted { .. } | Grant::Founded { .. });
     };
-    // Until the map records a view, the node that closed the previous one may be alone in knowing of it. The other
-    // replicas then ask that ID for the view. If the node was removed after all, it learns that by gossip.
+    // `Worker::is_ahead_of_map` says why such a node needs its ID. If it was removed after all, it learns that by gossip.
     let mut views = contents.metadata.retired.values().filter_map(|retired| retired.next.as_ref());
-    let is_ahead_of_map = views.any(|next| map.view_of(next.group) < Some((next.history, next.view)));
+    let is_ahead_of_map = views.any(|next| map.predates(next));
     map.record(contents.manifest.node).is_some_and(|own| match own.state {
         NodeState::Draining => is_ahead_of_map,
         state => state != NodeState::Gone,

@@ -35,7 +35,7 @@ impl Leave {
         self.deadline.take_if(|at| *at <= cx.now)?;
         let state = cluster.state_of(cluster.me());
         let is_draining = state == Some(NodeState::Draining);
-        let outcome = if cx.worker.groups().next().is_none() && (is_draining || state.is_none()) {
+        let outcome = if cx.worker.is_dispensable() && (is_draining || state.is_none()) {
             Ok(())
         } else if !is_draining && self.refusals >= REFUSALS_MAX {
             Err(std::mem::take(&mut self.last_refusal))

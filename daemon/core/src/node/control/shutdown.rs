@@ -88,7 +88,7 @@ impl Shutdown {
     }
 
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>, cluster: &mut Cluster) {
-        if matches!(self.phase, Phase::HandingOver { .. }) && !has_leadership(cx, cluster) {
+        if matches!(self.phase, Phase::HandingOver { .. }) && !is_handing_over(cx, cluster) {
             self.deadline = Some(cx.now);
         }
         while self.deadline.take_if(|at| *at <= cx.now).is_some() {
@@ -159,7 +159,7 @@ impl Shutdown {
     fn hand_over(&mut self, cx: &mut Context<'_>, cluster: &mut Cluster, since: Instant, attempts: usize) {
         cx.worker.hand_over(cx.now, attempts);
         let limit = since + HAND_OVER_MAX;
-        if cx.now < limit && has_leadership(cx, cluster) {
+        if cx.now < limit && is_handing_over(cx, cluster) {
             let rtts =
                 cx.transport.peers().filter_map(|(_, node)| cx.transport.path_to(node)).map(|path| path.srtt);
             self.deadline = Some(limit.min(cx.now + CHECK_PERIOD.max(2 * rtts.max().unwrap_or_default())));
@@ -168,7 +168,7 @@ impl Shutdown {
         }
         self.phase = Phase::Stopped;
         // Announce the exit, so that peers and clients fail over at once instead of waiting for a timeout.
-        if !returns(cluster) && (!cluster.me().is_durable() || cx.worker.groups().next().is_none()) {
+        if !returns(cluster) && (!cluster.me().is_durable() || cx.worker.is_dispensable()) {
             cluster.leave(cx);
         }
         cx.transport.close_clients(cx.now);
@@ -184,10 +184,12 @@ fn announce(cx: &mut Context<'_>, exiting: bool) {
     }
 }
 
-/// Whether this node leads a group that another replica could lead.
-fn has_leadership(cx: &Context<'_>, cluster: &Cluster) -> bool {
+/// Whether this node leads a group that another replica could lead, or is draining and may still have to announce a
+/// view.
+fn is_handing_over(cx: &Context<'_>, cluster: &Cluster) -> bool {
     let shared = cx.worker.groups().filter(|group| group.replicas().len() > 1);
     shared.filter_map(Group::leader).any(|leader| leader.node == cluster.me())
+        || cluster.state_of(cluster.me()) == Some(NodeState::Draining) && cx.worker.is_ahead_of_map()
 }
 
 /// Whether the node is expected to restart with its replicas. Leaving the cluster is final, so such a node exits

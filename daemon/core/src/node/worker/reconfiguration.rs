@@ -48,6 +48,18 @@ impl Worker {
             || self.tombstones.contains_key(&id)
     }
 
+    /// Whether this node knows of a view that it takes no part in, and that its map lacks. It may have closed the
+    /// previous view, and be alone in knowing the outcome. A drained node keeps its ID until the map has caught up,
+    /// because the remaining voters may be too few to close that view again.
+    pub(in crate::node) fn is_ahead_of_map(&self) -> bool {
+        self.map.as_ref().is_some_and(|map| self.remote_views.values().any(|view| map.predates(view)))
+    }
+
+    /// Whether no group depends on this node.
+    pub(in crate::node) fn is_dispensable(&self) -> bool {
+        self.groups().next().is_none() && !self.is_ahead_of_map()
+    }
+
     /// Forgets an abandoned cluster, whose high epochs and view numbers would make those of the next cluster look
     /// outdated.
     pub(in crate::node) fn forget_cluster(&mut self) {

@@ -4,9 +4,10 @@ mod copy_on_write;
 use haystack_client::core::AdminTarget;
 use haystack_core::config::StorageLimits;
 use haystack_core::mutation::Mutations;
+use haystack_core::node::Command;
 use haystack_core::storage::{self, DATA, IDENTITY};
 use haystack_kit::{Disk, Rot};
-use haystack_wire::ids::{GroupId, HistoryId};
+use haystack_wire::ids::{GroupId, HistoryId, NodeId};
 use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::directory::NodeState;
@@ -22,6 +23,7 @@ use crate::phases::bootstrap::finish_bootstrap;
 use crate::quorum::is_serving;
 use crate::scenario::{MILLIS, SECONDS, Scenario};
 use crate::world::World;
+use crate::world::host::Process;
 use crate::world::setup::daemon_config;
 
 fn start(seed: u64, scenario: Scenario) -> Cluster {
@@ -136,11 +138,9 @@ fn damaged_log_segment_is_readable_up_to_the_damage() {
     }
 }
 
-/// The node closes its last view and loses power before the announcement arrives. Its successor waits for that
-/// announcement, and nobody else can make it.
-#[test]
-#[ignore = "tests/run simulations"]
-fn a_drained_node_keeps_its_id_while_it_alone_knows_of_a_view() {
+/// Drains a node until it has closed its last view, and blocks the announcement, which nobody else can make. Returns
+/// the cluster, and the node's host and ID.
+fn drain_unannounced() -> (Cluster, usize, NodeId) {
     let mut scenario = scenario(4, 4);
     scenario.shape.degree = 1;
     let mut sim = start(1, scenario);
@@ -169,6 +169,13 @@ fn a_drained_node_keeps_its_id_while_it_alone_knows_of_a_view() {
     });
     others.iter().for_each(|other| sim.world.net.cut(at, *other));
     run_until(&mut sim, &|world| world.replica(at, group).is_none());
+    (sim, at, node)
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn a_drained_node_keeps_its_id_while_it_alone_knows_of_a_view() {
+    let (mut sim, at, node) = drain_unannounced();
     sim.pass(500 * MILLIS).unwrap();
     sim.cut_power(&[at]);
     sim.await_state("the host is back", |world| world.id_at(at).is_some()).unwrap();
@@ -179,6 +186,24 @@ fn a_drained_node_keeps_its_id_while_it_alone_knows_of_a_view() {
     sim.pass(SECONDS).unwrap();
     sim.world.restart(at);
     sim.await_state("the node has a new id", |world| world.id_at(at).is_some_and(|new| new != node)).unwrap();
+}
+
+/// A short loss only delays the node's departure. After a long one, it exits as a member.
+#[test]
+#[ignore = "tests/run simulations"]
+fn a_drained_node_does_not_leave_while_it_alone_knows_of_a_view() {
+    for (loss, leaves) in [(200 * MILLIS, true), (3 * SECONDS, false)] {
+        let (mut sim, at, node) = drain_unannounced();
+        let local = sim.world.hosts[at].clock.at(sim.world.now());
+        let Process::Daemon(daemon) = &mut sim.world.hosts[at].process else { panic!("the node is down") };
+        daemon.node.handle_command(local, Command::Stop).unwrap();
+        sim.world.schedule_turn(at);
+        sim.pass(loss).unwrap();
+        sim.world.net.reset_links(&|_| true);
+        sim.pass(3 * SECONDS).unwrap();
+        assert_eq!(sim.world.roster.released.contains(&node), leaves, "after a loss of {loss} ns");
+        finish(&mut sim).unwrap();
+    }
 }
 
 #[test]
