@@ -501,8 +501,8 @@ fn needs_id(persisted: &IdentityRecord, contents: &Contents) -> bool {
     // `Worker::is_ahead_of_map` says why such a node needs its ID. If it was removed after all, it learns that by gossip.
     let mut views = contents.metadata.retired.values().filter_map(|retired| retired.next.as_ref());
     let is_ahead_of_map = views.any(|next| map.predates(next));
-    map.record(contents.manifest.node).is_some_and(|own| match own.state {
-        NodeState::Draining => is_ahead_of_map,
-        state => state != NodeState::Gone,
-    })
+    match map.record(contents.manifest.node).map(|own| own.state) {
+        None | Some(NodeState::Draining) => is_ahead_of_map,
+        Some(state) => state != NodeState::Gone,
+    }
 }

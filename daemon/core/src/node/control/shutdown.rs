@@ -167,6 +167,15 @@ impl Shutdown {
             return;
         }
         self.phase = Phase::Stopped;
+        if !returns(cluster) && cx.worker.is_ahead_of_map() {
+            warn!(
+                self.log,
+                "stopping before a move of replicas is confirmed. If `haystackctl status` shows a partition without \
+                 a leader, start this node again with its state directory, or recover the partition"
+            );
+        }
+        // The next start decides from the stored map whether the node needs its ID.
+        cx.worker.store_map();
         // Announce the exit, so that peers and clients fail over at once instead of waiting for a timeout.
         if !returns(cluster) && (!cluster.me().is_durable() || cx.worker.is_dispensable()) {
             cluster.leave(cx);
@@ -184,12 +193,12 @@ fn announce(cx: &mut Context<'_>, exiting: bool) {
     }
 }
 
-/// Whether this node leads a group that another replica could lead, or is draining and may still have to announce a
-/// view.
+/// Whether this node leads a group that another replica could lead, or is about to leave and may still have to announce
+/// a view.
 fn is_handing_over(cx: &Context<'_>, cluster: &Cluster) -> bool {
     let shared = cx.worker.groups().filter(|group| group.replicas().len() > 1);
     shared.filter_map(Group::leader).any(|leader| leader.node == cluster.me())
-        || cluster.state_of(cluster.me()) == Some(NodeState::Draining) && cx.worker.is_ahead_of_map()
+        || !returns(cluster) && cx.worker.is_ahead_of_map()
 }
 
 /// Whether the node is expected to restart with its replicas. Leaving the cluster is final, so such a node exits

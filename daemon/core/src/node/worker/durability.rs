@@ -360,10 +360,16 @@ impl Worker {
         }
     }
 
+    pub(in crate::node) fn store_map(&mut self) {
+        if let (Some(journal), Some(map)) = (&mut self.journal, &self.map) {
+            journal.store_map(map);
+        }
+    }
+
     pub(super) fn check_storage(&mut self, now: Instant, responds: Responds<'_>) {
         let is_whole = self.vacancies().next().is_none();
+        self.store_map();
         let Some(journal) = &mut self.journal else { return };
-        self.map.iter().for_each(|map| journal.store_map(map));
         let is_repaired = || {
             is_whole
                 && self.groups.values().all(Group::is_current)

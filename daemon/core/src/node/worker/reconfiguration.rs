@@ -48,9 +48,9 @@ impl Worker {
             || self.tombstones.contains_key(&id)
     }
 
-    /// Whether this node knows of a view that it takes no part in, and that its map lacks. It may have closed the
-    /// previous view, and be alone in knowing the outcome. A drained node keeps its ID until the map has caught up,
-    /// because the remaining voters may be too few to close that view again.
+    /// Whether the map lacks the newest known view of a group that has no replica here. This node may have closed the
+    /// previous view, and be alone in knowing the outcome. It should then keep its ID, because the remaining voters may
+    /// be too few to close that view again.
     pub(in crate::node) fn is_ahead_of_map(&self) -> bool {
         self.map.as_ref().is_some_and(|map| self.remote_views.values().any(|view| map.predates(view)))
     }
