@@ -1,7 +1,7 @@
 //! Reconfiguration messages: view announcements, stop-signs and the coordinator's change requests.
 
 use super::admin::SlotRange;
-use super::directory::REPLICAS_LIMIT;
+use super::directory::{PartitionMap, REPLICAS_LIMIT};
 use super::format::{Amount, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use super::plan::PlanId;
 use crate::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
@@ -27,6 +27,13 @@ pub struct ViewStart {
     /// The group's slots before any splits, or `None` for the directory. A learner that replays the log from the
     /// beginning starts with these slots and re-applies each split.
     pub slots: Option<SlotRange>,
+}
+
+impl ViewStart {
+    /// Whether `map` still has an earlier view of the group.
+    pub fn is_ahead_of(&self, map: &PartitionMap) -> bool {
+        map.view_of(self.group).is_some_and(|mapped| mapped < (self.history, self.view))
+    }
 }
 
 /// A partition split, which takes effect between two views.

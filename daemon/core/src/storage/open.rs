@@ -500,7 +500,7 @@ fn needs_id(persisted: &IdentityRecord, contents: &Contents) -> bool {
     };
     // `Worker::is_ahead_of_map` says why such a node needs its ID. If it was removed after all, it learns that by gossip.
     let mut views = contents.metadata.retired.values().filter_map(|retired| retired.next.as_ref());
-    let is_ahead_of_map = views.any(|next| map.predates(next));
+    let is_ahead_of_map = views.any(|next| next.is_ahead_of(map));
     match map.record(contents.manifest.node).map(|own| own.state) {
         None | Some(NodeState::Draining) => is_ahead_of_map,
         Some(state) => state != NodeState::Gone,

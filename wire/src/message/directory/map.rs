@@ -7,7 +7,6 @@ use super::{
 };
 use crate::codec::DecodeError;
 use crate::ids::{GroupId, HistoryId, NodeId, Slot, ViewId};
-use crate::message::view::ViewStart;
 use crate::slot::SLOTS;
 
 impl PartitionMap {
@@ -58,11 +57,6 @@ impl PartitionMap {
             return Some((self.history, self.directory.view));
         }
         self.partition(group).map(|partition| (partition.history, partition.view))
-    }
-
-    /// Whether the map still has an earlier view of `start`'s group.
-    pub fn predates(&self, start: &ViewStart) -> bool {
-        self.view_of(start.group).is_some_and(|mapped| mapped < (start.history, start.view))
     }
 
     /// Checks that the partitions cover all slots exactly once and in order, that each has a unique data group and

@@ -52,7 +52,7 @@ impl Worker {
     /// previous view, and be alone in knowing the outcome. It should then keep its ID, because the remaining voters may
     /// be too few to close that view again.
     pub(in crate::node) fn is_ahead_of_map(&self) -> bool {
-        self.map.as_ref().is_some_and(|map| self.remote_views.values().any(|view| map.predates(view)))
+        self.map.as_ref().is_some_and(|map| self.remote_views.values().any(|view| view.is_ahead_of(map)))
     }
 
     /// Whether no group depends on this node.

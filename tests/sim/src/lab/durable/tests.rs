@@ -199,7 +199,7 @@ fn a_drained_node_does_not_leave_while_it_alone_knows_of_a_view() {
         daemon.node.handle_command(local, Command::Stop).unwrap();
         sim.world.schedule_turn(at);
         sim.pass(loss).unwrap();
-        sim.world.net.reset_links(&|_| true);
+        sim.world.net.reset_links(|_| true);
         sim.pass(3 * SECONDS).unwrap();
         assert_eq!(sim.world.roster.released.contains(&node), leaves, "after a loss of {loss} ns");
         finish(&mut sim).unwrap();
