@@ -270,9 +270,19 @@ fn check_stored_data(from: &Release, writer: fn(&str) -> PathBuf, reader: fn(&st
 
     let mut opened = vec![(source, port, "the state directory")];
     for ((cluster, port), haystackctl, line, file) in copies {
+        // A whole restore starts new histories, and the `haystackctl` of 0.3.0 fails if it begins a large commit before
+        // it has the map with them. A restore of a prefix keeps the histories.
+        let lines =
+            if line == "restore -" && from.line == FOURTH.line && haystackctl == from.binary("haystackctl") {
+                DATABASES.map(|db| format!("restore --prefix= --db={db} -")).to_vec()
+            } else {
+                vec![line.to_owned()]
+            };
         let ctl = Ctl::new(haystackctl, &cluster);
         ctl.ok("wait --ready");
-        read_backup(&ctl, line, &file);
+        for line in lines {
+            read_backup(&ctl, &line, &file);
+        }
         opened.push((cluster, port, line));
     }
     // All clusters run at once, so that their claims time out together.
