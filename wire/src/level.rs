@@ -152,6 +152,9 @@ impl Level {
     /// The level of the first release, which predates feature levels.
     pub const FIRST: Self = Self(1);
 
+    /// The level of the previous release. Every peer supports it, so its features need no check.
+    pub const OLDEST: Self = Self(8);
+
     /// The level with this number, which this release need not support.
     pub const fn new(number: u32) -> Self {
         Self(number)
