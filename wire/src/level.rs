@@ -141,6 +141,10 @@ levels! {
         /// The concerns of a Redis port that refuses connections, in checkups.
         ConnectionConcerns,
     }
+    9 => {
+        /// The concern of a node that is in memory mode without having been told so. Only the receiver must support it.
+        MemoryModeConcern,
+    }
 }
 
 /// The level that a cluster is at, or the highest that a node supports. It has the features of all lower levels too.
@@ -155,6 +159,9 @@ impl Level {
     /// The level of the previous release. Every peer supports it, so its features need no check.
     pub const OLDEST: Self = Self(8);
 
+    /// The level that reserves the key prefixes in [`LEVEL_4_PREFIXES`](crate::database::LEVEL_4_PREFIXES).
+    const RESERVING: Self = Self(4);
+
     /// The level with this number, which this release need not support.
     pub const fn new(number: u32) -> Self {
         Self(number)
@@ -163,6 +170,32 @@ impl Level {
     /// The number for encodings and output.
     pub const fn number(self) -> u32 {
         self.0
+    }
+
+    /// Whether a cluster at this level serves Redis clients. One at a lower level keeps its data, and must be raised.
+    pub const fn is_served(self) -> bool {
+        self.includes(Self::OLDEST)
+    }
+
+    /// Whether users may have stored keys that a higher level would hide. Only `upgrade finalize`, which looks for such
+    /// keys, raises this level.
+    pub const fn may_hide_keys(self) -> bool {
+        !self.includes(Self::RESERVING)
+    }
+
+    /// Why a cluster at this level serves no Redis clients, and the remedy.
+    pub fn obstacle(self) -> Option<String> {
+        let remedy = if self.may_hide_keys() {
+            "run `haystackctl upgrade finalize`"
+        } else {
+            "the nodes raise it once the coordinator runs this release, or all members run at least the previous one"
+        };
+        (!self.is_served()).then(|| {
+            format!(
+                "the cluster is at feature level {self}, and Redis clients need {}: {remedy}",
+                Self::OLDEST
+            )
+        })
     }
 
     /// Whether the level has a feature.

@@ -22,6 +22,7 @@ pub mod admin;
 pub mod command;
 mod coordinator;
 pub mod deltas;
+pub mod finalizer;
 #[cfg(test)]
 mod fixture;
 pub mod fork;

@@ -25,8 +25,10 @@ pub fn next_mode(
         }
         Maintenance::RaiseLevel { level } => {
             let level = Level::new(level);
+            // A node without the oldest level cannot take part anyway, so a dead member does not hold that level up.
             let behind = map.nodes.iter().filter(|record| {
-                record.state != NodeState::Gone && !supported(record.info.node).includes(level)
+                record.state != NodeState::Gone
+                    && !supported(record.info.node).max(Level::OLDEST).includes(level)
             });
             let names: Vec<&str> = behind.map(|record| record.info.name.as_str()).collect();
             if !names.is_empty() {

@@ -115,6 +115,10 @@ pub struct Config {
     pub repair_after_durable: Duration,
     /// The highest feature level that the node supports. Tests lower it to stand in for an older release.
     pub feature_level: Level,
+    /// The level at which tests bootstrap a cluster, to stand in for the data of an older release.
+    pub first_level: Option<Level>,
+    /// For how long all members must have supported a higher feature level before the cluster raises its own.
+    pub finalize_after: Duration,
     /// Sizes and periods of durable storage.
     pub storage: StorageLimits,
     /// Whether a durable node's files are on a memory file system. This is reported to operators and does not change
@@ -205,6 +209,8 @@ impl Config {
             repair_after: Duration::from_secs(10),
             repair_after_durable: Duration::from_secs(300),
             feature_level: Level::LATEST,
+            first_level: None,
+            finalize_after: crate::directory::finalizer::FINALIZE_AFTER,
             storage: StorageLimits::default(),
             volatile_disk: false,
             memory_limit: 4 << 30,

@@ -29,7 +29,7 @@ use haystack_wire::codec::{DecodeError, decode_whole};
 use haystack_wire::database::Database;
 use haystack_wire::ids::{Ballot, Boot, ClusterId, GroupId, LinkEnd, NodeId, Slot};
 use haystack_wire::keys::{KeyRing, Rights, Role};
-use haystack_wire::level::Feature;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::link::{Endpoint, Features, LinkId, Transmit};
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::{AdminReply, Status};
@@ -444,6 +444,11 @@ impl Node {
     /// Whether all log records have been written. It is safe to stop the process even if they have not.
     pub fn is_flushed(&self) -> bool {
         self.worker.journal().is_none_or(Journal::is_flushed)
+    }
+
+    /// The cluster's feature level, once this node has learned it.
+    pub fn level(&self) -> Option<Level> {
+        self.control.cluster().profiles().level()
     }
 
     /// The feature level, and any restore in progress, as far as this node knows.

@@ -81,6 +81,7 @@ impl Snapshot {
             Some(_) if self.measures.standing != Standing::Member => {
                 format!("the daemon is starting: {}", self.measures.waits_for)
             }
+            Some(_) if let Some(reason) = self.mode.level.obstacle() => reason,
             Some(_) => "the daemon is isolated: it cannot reach a majority of any partition".to_owned(),
         })
     }

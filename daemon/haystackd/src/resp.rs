@@ -95,7 +95,7 @@ pub(crate) struct RedisPort {
     drain_until: Instant,
     /// The epoch of the partition map and the feature level that were last sent to the Redis threads.
     epoch: Epoch,
-    level: Level,
+    level: Option<Level>,
     obstacles: Obstacles,
     node: Option<NodeId>,
     /// Counts the replacements of the node, in the bits of a handle that no node reaches.
@@ -243,7 +243,7 @@ impl Listeners {
             offer: (false, false),
             drain_until: Instant::ZERO,
             epoch: Epoch(0),
-            level: Level::FIRST,
+            level: None,
             obstacles: Obstacles::default(),
             node: None,
             generation: 0,
@@ -359,7 +359,7 @@ impl RedisPort {
     /// Passes forwarded units and questions from the node to the threads.
     pub(crate) fn exchange(&mut self, now: Instant, node: &mut Node, is_woken: bool) {
         if self.node.replace(node.id()) != self.node {
-            node.set_executor(!self.is_stopping);
+            node.set_executor(self.may_execute());
             self.threads.broadcast(&Order::Node(node.id()));
             self.offer = (false, false);
         }
@@ -387,8 +387,9 @@ impl RedisPort {
 
     /// Tells the Redis threads if the node has a new partition map, feature level, obstacles, peers or statistics.
     pub(crate) fn update(&mut self, now: Instant, node: &mut Node) {
-        if node.mode().level != self.level {
-            self.level = node.mode().level;
+        if node.level() != self.level {
+            self.level = node.level();
+            node.set_executor(self.may_execute());
             self.threads.broadcast(&Order::Level(self.level));
         }
         let needs_restore = node.mode().awaits_restore || node.mode().restore.is_some();
@@ -449,6 +450,11 @@ impl RedisPort {
                 if may_write { self.config.timeout.max(TIMEOUT) + 2 * ANSWER_TIME } else { ANSWER_TIME };
             node.set_serving(now, offer.0, grace.as_millis() as u32);
         }
+    }
+
+    /// Whether other daemons may forward commands to this one.
+    fn may_execute(&self) -> bool {
+        !self.is_stopping && self.level.is_some_and(Level::is_served)
     }
 
     fn is_drained(&self, node: &Node) -> bool {

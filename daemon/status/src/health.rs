@@ -11,7 +11,7 @@ use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::Plans;
 
-use crate::level::refusal;
+use crate::level::{self, refusal};
 use crate::plans::learners;
 use crate::roster::{Row, rows};
 use crate::service::{Service, Voters, spare_replicas};
@@ -75,6 +75,7 @@ pub fn judge(view: &View) -> Report {
     problems.extend(memory::problems(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(storage::problems(view, |_| true).map(|problem| (Health::Degraded, problem)));
     problems.extend(why_closed(view).map(|problem| (Health::Unavailable, problem)));
+    problems.extend(level::obstacle(view).map(|problem| (Health::Unavailable, problem)));
     if awaits_restore(&view.base) && is_restoring(view) != Some(true) {
         // This does not keep the cluster from being ready, since the restore itself waits for that.
         problems.push((Health::Unavailable, AWAITS_RESTORE.to_owned()));
@@ -119,6 +120,7 @@ pub fn missing(view: &View) -> Vec<String> {
         names(view.groups.iter().filter(|group| group.leader.is_some() && awaits_replica(view, group)));
     missing.extend(short.map(|names| format!("{names}: under-replicated")));
     missing.extend(why_closed(view));
+    missing.extend(level::obstacle(view));
     missing
 }
 
@@ -208,6 +210,8 @@ pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
         }),
         Some(_) => of_node(view, node),
     }));
+    // Each further upgraded node would refuse Redis clients too.
+    missing.extend(level::obstacle(view));
     let open = plans.plans.len() as u64;
     if missing.len() == 1 && open == 0 && plans.held_up.is_empty() && directory_has_removed_node(view) {
         missing.push("without a new node, the directory shrinks after a minute".to_owned());

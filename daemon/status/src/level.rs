@@ -1,7 +1,8 @@
 //! The cluster's current feature level, and the highest level that its nodes support.
 
-use haystack_wire::level::{Feature, Level};
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::{NodeStatus, Status};
+use haystack_wire::message::shared::AUTO_FINALIZE;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -19,40 +20,41 @@ pub struct Levels {
 }
 
 impl Levels {
-    /// Reads the feature levels from a status view. `None` if the answering daemon runs the first release, which has
-    /// no levels.
-    pub fn of(view: &View) -> Option<Self> {
-        let current = Self::reported(&view.base)?;
+    /// Reads the feature levels from a status view.
+    pub fn of(view: &View) -> Self {
+        let current = Self::current(&view.base);
         let supported =
             || view.members().filter_map(|row| view.condition(row.node)).map(|node| node.supported);
-        Some(Self {
+        Self {
             current,
             common: supported().reduce(Level::min).unwrap_or(current),
             newest: supported().reduce(Level::max).unwrap_or(current),
-        })
+        }
     }
 
     /// The feature level according to one daemon.
     pub fn current(status: &Status) -> Level {
-        Self::reported(status).unwrap_or(Level::FIRST)
-    }
-
-    /// `None` if the daemon's release has no levels.
-    pub fn reported(status: &Status) -> Option<Level> {
-        u32::try_from(counter(status, "cluster.feature_level")?).ok().map(Level::new)
+        let number = counter(status, "cluster.feature_level").and_then(|number| number.try_into().ok());
+        number.map_or(Level::OLDEST, Level::new)
     }
 }
 
 /// What to say about a running node whose release is too old for the cluster.
 pub(crate) fn refusal(view: &View, node: &NodeStatus) -> Option<String> {
-    let level = Levels::current(&view.base);
+    let level = Levels::current(&view.base).max(Level::OLDEST);
     let supported = view.condition(node.node)?.supported;
     (node.up && !supported.includes(level)).then(|| {
         format!(
-            "is refused and stays standby: its release supports feature level {supported}, and the cluster is at {level}. \
+            "is refused and stays standby: its release supports feature level {supported}, and the cluster needs {level}. \
              Upgrade haystackd there and restart it; the level cannot be lowered"
         )
     })
+}
+
+/// Why the nodes of this release refuse Redis clients, if the cluster has such nodes and its level is too low for them.
+pub(crate) fn obstacle(view: &View) -> Option<String> {
+    let levels = Levels::of(view);
+    levels.current.obstacle().filter(|_| !view.groups.is_empty() && levels.newest.includes(Level::LATEST))
 }
 
 /// The level that `upgrade finalize` would raise the cluster to, if all members are known to allow it.
@@ -61,10 +63,20 @@ fn raisable(view: &View, levels: Levels) -> Option<Level> {
     (all_known && !levels.current.includes(levels.common)).then_some(levels.common)
 }
 
-/// The status line that shows the feature level and how to raise it.
+/// Whether the cluster will raise its level without an operator.
+fn rises_by_itself(view: &View, levels: Levels) -> bool {
+    let settings = view.details.get(&view.base.node).and_then(|details| details.settings.as_ref());
+    let is_held = settings.into_iter().flatten().any(|(name, value)| name == AUTO_FINALIZE && *value == 0);
+    levels.current.is_served() && !is_held
+}
+
+/// The status line that shows the feature level and how it is raised.
 pub(crate) fn line(view: &View) -> Option<String> {
-    let levels = Levels::of(view).filter(|_| !view.groups.is_empty())?;
+    let levels = (!view.groups.is_empty()).then(|| Levels::of(view))?;
     let advice = match raisable(view, levels) {
+        Some(level) if rises_by_itself(view, levels) => format!(
+            "; all nodes support {level}, and raise it within 24 hours. `haystackctl upgrade finalize` does that now"
+        ),
         Some(level) => format!("; all nodes support {level}: run `haystackctl upgrade finalize`"),
         None if !levels.current.includes(levels.newest) => {
             let lags = |row: &&NodeStatus| {
@@ -75,15 +87,7 @@ pub(crate) fn line(view: &View) -> Option<String> {
         }
         None => String::new(),
     };
-    let missing = if !levels.current.has(Feature::Transactions) {
-        format!(
-            " (expiry, counters, transactions, prefixes, watches and locks need {})",
-            Feature::Transactions.level()
-        )
-    } else {
-        String::new()
-    };
-    Some(format!("feature level: {}{advice}{missing}", levels.current))
+    Some(format!("feature level: {}{advice}", levels.current))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -96,8 +100,8 @@ pub(crate) struct FeatureLevelJson {
 
 /// The `feature_level` field of the JSON status.
 pub(crate) fn json(view: &View) -> Option<FeatureLevelJson> {
-    let levels = Levels::of(view).filter(|_| !view.groups.is_empty());
-    levels.map(|levels| FeatureLevelJson {
+    let levels = (!view.groups.is_empty()).then(|| Levels::of(view))?;
+    Some(FeatureLevelJson {
         current: levels.current.number(),
         can_raise_to: raisable(view, levels).map(Level::number),
     })

@@ -23,7 +23,8 @@ use crate::lab::redis::{
     separate_keys, sharing, threads, tracking, watches, withdrawal, zones,
 };
 use crate::lab::{
-    copies, durable, emptying, forwarding, health, large, placement, reinstalls, shared, sites, splits,
+    copies, durable, emptying, forwarding, health, large, levels, placement, reinstalls, shared, sites,
+    splits,
 };
 
 /// A schedule with a name.
@@ -129,6 +130,7 @@ table! {
         OwnCopyUnsynced => over_seeds(durable::a_view_that_waits_for_its_leader),
         NoLeaseWait => over_seeds(durable::a_lease_across_a_restart),
         LevelRaisedEarly => over_seeds(durable::a_level_that_waits_for_all),
+        HoldOnLevelIgnored => over_seeds(levels::a_level_that_rises_by_itself),
         RotationUnchecked => over_seeds(shared::secrets_that_change_through_faults),
         SharedForgotten => over_seeds(shared::a_restart_without_peers),
         SharedCrossesClusters => over_seeds(reinstalls::a_host_that_returns_from_a_second_cluster),

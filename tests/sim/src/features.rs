@@ -130,7 +130,7 @@ features! {
         sets "", shown by "fault/versions";
     /// The cluster starts at the previous feature level, and is upgraded under load.
     Upgrade = "upgrade", 30 %, needs [],
-        sets "", shown by "scenario/upgraded";
+        sets "auto_finalize", shown by "scenario/upgraded";
     /// Native transactions, counters and listings.
     Operations = "operations", 75 %, needs [],
         sets "", shown by "operations/transactions";

@@ -7,6 +7,7 @@ pub(crate) mod failover;
 pub(crate) mod forwarding;
 pub(crate) mod health;
 pub(crate) mod large;
+pub(crate) mod levels;
 #[cfg(test)]
 mod memory;
 pub(crate) mod operations;

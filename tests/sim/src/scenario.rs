@@ -20,9 +20,11 @@ use std::time::Duration;
 
 use haystack_core::broadcast::Limits;
 use haystack_core::config::{Busy, SplitLimits};
+use haystack_core::directory::finalizer::FINALIZE_AFTER;
 use haystack_core::faults::FaultRates;
 use haystack_kit::{Bursts, Dice, Faults, Ppm};
 use haystack_wire::frame::Class;
+use haystack_wire::level::Level;
 use haystack_wire::link;
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
@@ -199,6 +201,10 @@ pub(crate) struct Scenario {
     pub(crate) first_release: Vec<usize>,
     /// Hosts whose daemons lack the latest feature level, until the storm upgrades them.
     pub(crate) previous_release: Vec<usize>,
+    /// The feature level of a cluster that was never finalized.
+    pub(crate) first_level: Option<Level>,
+    /// The wait before the cluster raises its feature level by itself.
+    pub(crate) finalize_after: Duration,
     /// The share of loop iterations in which a daemon's timeout handler is called before it is due.
     pub(crate) early_wakeups: Ppm,
     /// The minimum and maximum duration of a disk write, in nanoseconds.
@@ -339,6 +345,8 @@ impl Scenario {
             storage: None,
             first_release: Vec::new(),
             previous_release: Vec::new(),
+            first_level: None,
+            finalize_after: FINALIZE_AFTER,
             crowded_hosts: draw_crowded_hosts(seed),
             buffer: dice.magnitude(32 << 10, 4 << 20),
             load: load(dice),

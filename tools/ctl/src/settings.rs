@@ -13,7 +13,7 @@ use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_COPY, BACKUP_EVERY};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PLANS_LIMIT, Settings};
 use haystack_wire::message::roles::PREFERRED_ZONES;
-use haystack_wire::message::shared::{BACKUP_ISOLATION, MEMORY_LIMIT_MIN, Summary};
+use haystack_wire::message::shared::{AUTO_FINALIZE, BACKUP_ISOLATION, MEMORY_LIMIT_MIN, Summary};
 use haystack_wire::message::splitting::{ModeSetting, PARTITION_SIZE_MIN};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -91,7 +91,7 @@ pub(crate) const AUTO_SPLIT: &str = "auto_split";
 pub(crate) const MEMORY_LIMIT: &str = "memory_limit";
 
 /// All settings, in the order in which `config get` prints them.
-pub(crate) static ALL: [Setting; 14] = [
+pub(crate) static ALL: [Setting; 15] = [
     Setting {
         name: "min_replicas_for_writes",
         kind: Kind::Count { max: REPLICAS_LIMIT as u64 },
@@ -178,6 +178,14 @@ pub(crate) static ALL: [Setting; 14] = [
         help: "The data that each node stores at most; needs no restart. It must be more than any node stores now. A \
                host's `memory_ceiling` rises with it, up to the host's memory, unless it is set to a size. The default \
                is in each node's config file",
+    },
+    Setting {
+        name: AUTO_FINALIZE,
+        kind: Kind::Choice,
+        level: Feature::ExtendedConfig.level(),
+        home: Home::Named,
+        help: "Raise the feature level once all nodes have supported a higher one for 24 hours, which is the default. Set \
+               `no` to keep a rollback possible until you run `upgrade finalize`",
     },
     Setting {
         name: BACKUP_EVERY,

@@ -60,6 +60,9 @@ pub struct SharedConfig {
     pub extension: Extension,
 }
 
+/// The named setting that, if it is 0, keeps the cluster from raising its feature level above the previous release's.
+pub const AUTO_FINALIZE: &str = "auto_finalize";
+
 /// The part of a [`SharedConfig`] that is empty below feature level 7.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extension {

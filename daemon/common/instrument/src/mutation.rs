@@ -210,6 +210,8 @@ mutations! {
         CopyUnvetted,
         /// The feature level is raised although a node does not support it.
         LevelRaisedEarly,
+        /// The cluster raises its feature level although `auto_finalize` is off.
+        HoldOnLevelIgnored,
         /// A step of a key rotation is taken without checking the nodes.
         RotationUnchecked,
         /// The coordinator checks a change of the configuration while an earlier one is still being decided.

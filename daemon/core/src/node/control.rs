@@ -13,6 +13,7 @@ mod quorum_guard;
 mod readiness;
 mod shutdown;
 mod status;
+mod upgrade;
 
 use std::net::SocketAddr;
 
@@ -47,6 +48,7 @@ pub use quorum_guard::REPAIR_WAIT_MAX;
 use readiness::Readiness;
 use shutdown::Shutdown;
 use status::{StatusCollector, StatusReply};
+use upgrade::Upgrade;
 
 /// The current time and the components that an input may act on.
 pub(super) struct Context<'a> {
@@ -63,6 +65,7 @@ pub(super) struct Control {
     status: StatusCollector,
     readiness: Readiness,
     leave: Leave,
+    upgrade: Upgrade,
     load_reporter: LoadReporter,
     shutdown: Shutdown,
     /// The earliest deadline of control's components. It is cached because the driver asks in every loop iteration.
@@ -84,6 +87,7 @@ impl Control {
             status: StatusCollector::default(),
             readiness: Readiness::default(),
             leave: Leave::default(),
+            upgrade: Upgrade::new(&config, log.clone()),
             load_reporter: LoadReporter::new(now),
             shutdown: Shutdown::new(log.clone()),
             cluster: Cluster::new(config, identity, intent, now, rng, log),
@@ -106,6 +110,9 @@ impl Control {
         self.status.handle_timeout(cx, &self.cluster);
         if let Some(drain) = self.leave.handle_timeout(cx, &mut self.cluster) {
             self.submit(cx, Caller::Local, Request::Admin(&drain));
+        }
+        if let Some(raise) = self.upgrade.handle_timeout(cx, &self.cluster) {
+            self.submit(cx, Caller::Unattended, Request::Maintain(self.cluster.me(), raise));
         }
         if let Some(state) = self.readiness.handle_timeout(cx, &self.cluster) {
             self.cluster.events().emit(state.map_or_else(Event::NotReady, |()| Event::Ready));

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use haystack_wire::ids::{Ballot, Boot, GroupId, NodeId};
+use haystack_wire::level::Level;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::ClusterEvent;
@@ -168,6 +169,9 @@ pub enum Unready {
     /// An older cluster has the same name.
     #[error("an older cluster has the same name; see `haystackctl status`")]
     Fenced,
+    /// The cluster is at this feature level, which is below [`Level::OLDEST`].
+    #[error("{}", .0.obstacle().unwrap_or_default())]
+    LevelTooLow(Level),
 }
 
 /// The part of the node whose timer is due next.

@@ -10,6 +10,7 @@ use haystack_memory::Budget;
 use haystack_resp::{ConnectionId, Gateway, Handover, IdMap, PendingFindings, Port, Service};
 use haystack_socket::{Intake, Outflow, Socket};
 use haystack_wire::Instant;
+use haystack_wire::level::Level;
 use haystack_wire::time::earliest;
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -84,6 +85,7 @@ pub(super) struct Server {
     is_listening_resigned: bool,
     logged: Service,
     needs_restore: bool,
+    level: Option<Level>,
     tls: Option<Arc<ServerConfig>>,
     sentinel_needs_tls: bool,
     streams: IdMap<ConnectionId, Box<Stream>>,
@@ -134,6 +136,7 @@ impl Server {
             is_listening_resigned: false,
             logged: Service::Pending,
             needs_restore: false,
+            level: None,
             refusals: Refusals::default(),
             clock,
             poll,
@@ -228,10 +231,19 @@ impl Server {
         self.accept_at.filter(|_| self.service == Service::Serving && self.is_informed)
     }
 
+    /// What the listeners must do. The gateway's commands need at least the oldest feature level.
+    fn wanted_service(&self) -> Service {
+        match (self.level, self.gateway.service()) {
+            (Some(level), _) if !level.is_served() => Service::Isolated,
+            (None, Service::Serving) => Service::Pending,
+            (_, service) => service,
+        }
+    }
+
     /// Makes the listeners follow the gateway. After an error, the next iteration tries again.
     #[cold]
     fn update_service(&mut self, mailbox: &Mailbox) {
-        let service = self.gateway.service();
+        let service = self.wanted_service();
         let is_resigning = self.gateway.is_resigning();
         let is_isolated = service == Service::Isolated;
         let result = self.listeners.iter_mut().try_for_each(|it| {
@@ -249,6 +261,9 @@ impl Server {
         match (result, std::mem::replace(&mut self.logged, service), service) {
             (Err(error), ..) => warn!(self.log, "cannot open or close the Redis port"; "error" => %error),
             (_, _, Service::Serving) => info!(self.log, "accepting Redis clients"),
+            _ if let Some(reason) = self.level.and_then(Level::obstacle) => {
+                warn!(self.log, "refusing Redis and Sentinel clients"; "reason" => reason)
+            }
             (_, Service::Pending, _) => {
                 info!(self.log, "refusing Redis and Sentinel clients until a partition answers")
             }
@@ -343,7 +358,10 @@ impl Server {
             Order::ExpectService => self.gateway.expect_service(now),
             Order::ResumeLogins => self.gateway.resume_logins(),
             Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
-            Order::Level(level) => self.gateway.set_level(level),
+            Order::Level(level) => {
+                self.level = level;
+                self.gateway.set_level(level.unwrap_or_default());
+            }
             Order::Node(node) => self.gateway.set_node(node),
             Order::Resign(is_resigning) => self.gateway.set_resigning(now, is_resigning),
             Order::Exit => self.may_exit = true,
@@ -387,7 +405,7 @@ impl Server {
         }
         self.gateway.run(now, clock::unix_millis());
         // This precedes the closes, since clients reconnect at once.
-        let is_current = self.gateway.service() == self.service
+        let is_current = self.wanted_service() == self.service
             && self.gateway.is_resigning() == self.is_listening_resigned;
         if !is_current && !self.listeners.is_empty() {
             self.update_service(mailbox);

@@ -42,7 +42,8 @@ pub(super) enum Order {
     ExpectService,
     ResumeLogins,
     Epoch(Epoch),
-    Level(Level),
+    /// The cluster's feature level, unless the node has yet to learn it.
+    Level(Option<Level>),
     Node(NodeId),
     /// Begins or ends the draining of all ports but the Sentinel port.
     Resign(bool),

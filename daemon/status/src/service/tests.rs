@@ -18,7 +18,7 @@ fn with(disks: [DiskState; 3], min_replicas: u64) -> Status {
     for (disk, number) in disks.into_iter().zip(1..) {
         status
             .counters
-            .extend(Condition { disk, ..Condition::healthy(Level::new(1)) }.to_counters(node(number)));
+            .extend(Condition { disk, ..Condition::healthy(Level::OLDEST) }.to_counters(node(number)));
     }
     status
 }

@@ -35,10 +35,13 @@ fn the_cluster_is_durable_only_when_all_voters_are() {
     let mut on_tmpfs = durable(status_of(1), &[1, 2, 3]);
     on_tmpfs
         .counters
-        .extend(Condition { volatile: true, ..Condition::healthy(Level::new(2)) }.to_counters(on_tmpfs.node));
+        .extend(Condition { volatile: true, ..Condition::healthy(Level::OLDEST) }.to_counters(on_tmpfs.node));
     assert_eq!(storage(on_tmpfs), json!({"mode": "volatile", "to_convert": ["n1"]}));
 
-    let damaged = text_of(&with(2, &[Condition { quarantined: 1, ..Condition::healthy(Level::new(2)) }]));
+    let damaged = text_of(&with(
+        Level::OLDEST.number().into(),
+        &[Condition { quarantined: 1, ..Condition::healthy(Level::OLDEST) }],
+    ));
     assert!(damaged.contains("warning: n1") && damaged.contains("quarantine-*"), "{damaged}");
     assert!(damaged.contains("fork") && damaged.contains("only once"), "{damaged}");
 
@@ -100,14 +103,14 @@ fn a_sole_durable_replica_is_a_risk_of_data_loss() {
 
 #[test]
 fn a_refused_write_is_blamed_on_disks_only_if_a_majority_lacks_space() {
-    let healthy = Condition::healthy(Level::new(2));
+    let healthy = Condition::healthy(Level::OLDEST);
     let low = Condition { disk: DiskState::Low, ..healthy };
-    let disks = why_full(&with(2, &[healthy, low, low]));
+    let disks = why_full(&with(Level::OLDEST.number().into(), &[healthy, low, low]));
     assert!(
         disks.starts_with("n2 (127.0.0.2:7400): disk space is low") && !disks.contains("memory"),
         "{disks}"
     );
-    let memory = why_full(&with(2, &[healthy, low, healthy]));
+    let memory = why_full(&with(Level::OLDEST.number().into(), &[healthy, low, healthy]));
     assert!(memory.contains("raise `memory_limit`") && !memory.contains("disk"), "{memory}");
 }
 
@@ -125,7 +128,7 @@ fn a_refused_request_is_blamed_on_a_restore_only_if_there_is_one() {
 
 #[test]
 fn disk_and_replica_faults_degrade_health_and_all_but_low_space_block_a_restart() {
-    let healthy = Condition::healthy(Level::new(2));
+    let healthy = Condition::healthy(Level::OLDEST);
     for (condition, said, blocks) in [
         (Condition { disk: DiskState::Low, ..healthy }, "disk space is low", false),
         (Condition { disk: DiskState::Full, ..healthy }, "the disk is full", true),
@@ -133,7 +136,7 @@ fn disk_and_replica_faults_degrade_health_and_all_but_low_space_block_a_restart(
         (Condition { halted: 1, ..healthy }, "1 replica halted", true),
         (Condition { vacant: 2, ..healthy }, "2 replicas damaged", true),
     ] {
-        let view = with(2, &[healthy, condition, healthy]);
+        let view = with(Level::OLDEST.number().into(), &[healthy, condition, healthy]);
         let report = judge(&view);
         assert_eq!((report.health, report.problems.len()), (Health::Degraded, 1));
         assert!(report.problems[0].starts_with(&format!("n2 (127.0.0.2:7400): {said}")), "{report:?}");
@@ -144,7 +147,7 @@ fn disk_and_replica_faults_degrade_health_and_all_but_low_space_block_a_restart(
 #[test]
 fn a_node_below_the_feature_level_is_named_with_the_remedy() {
     let new = Condition::healthy(Level::LATEST);
-    for level in 1..=Level::LATEST.number() {
+    for level in Level::OLDEST.number()..=Level::LATEST.number() {
         for supported in 1..=Level::LATEST.number() {
             let view = with(level.into(), &[new, Condition::healthy(Level::new(supported)), new]);
             for problems in [judge(&view).problems, before_restart(&view, &Plans::default())] {
@@ -159,18 +162,35 @@ fn a_node_below_the_feature_level_is_named_with_the_remedy() {
 
 #[test]
 fn upgrade_finalize_is_suggested_only_if_all_nodes_report_support_for_a_higher_level() {
-    let old = Condition::healthy(Level::new(1));
-    let new = Condition::healthy(Level::new(2));
+    let old = Condition::healthy(Level::OLDEST);
+    let new = Condition::healthy(Level::LATEST);
+    let [oldest, latest] = [Level::OLDEST, Level::LATEST].map(|level| level.number().into());
     let suggests = |view: View| {
         let field = &to_value(&show::json(&view, &judge(&view)))["feature_level"];
-        assert_eq!(field["can_raise_to"] == 2, text_of(&view).contains("`haystackctl upgrade finalize`"));
+        assert_eq!(
+            field["can_raise_to"] == latest,
+            text_of(&view).contains("`haystackctl upgrade finalize`")
+        );
         !field["can_raise_to"].is_null()
     };
-    assert!(suggests(with(1, &[new, new, new])));
-    assert!(!suggests(with(2, &[new, new, new])));
-    assert!(!suggests(with(1, &[new, old, new])));
-    assert!(!suggests(with(1, &[new, new])));
+    assert!(suggests(with(oldest, &[new, new, new])));
+    assert!(!suggests(with(latest, &[new, new, new])));
+    assert!(!suggests(with(oldest, &[new, old, new])));
+    assert!(!suggests(with(oldest, &[new, new])));
     assert!(!suggests(view_of([status_of(1)])));
+}
+
+#[test]
+fn a_level_below_the_oldest_is_a_problem_once_a_node_has_this_release() {
+    let old = Condition::healthy(Level::OLDEST);
+    let new = Condition::healthy(Level::LATEST);
+    for (level, remedy) in [(3, "run `haystackctl upgrade finalize`"), (7, "the nodes raise it")] {
+        assert_eq!(judge(&with(level, &[old, old, old])).health, Health::Ok);
+        let view = with(level, &[old, new, old]);
+        for problems in [judge(&view).problems, missing(&view), before_restart(&view, &Plans::default())] {
+            assert!(matches!(&problems[..], [problem] if problem.contains(remedy)), "{problems:?}");
+        }
+    }
 }
 
 #[test]
@@ -195,7 +215,7 @@ fn a_restore_is_not_mistaken_for_a_lost_majority() {
     status.nodes[1..].iter_mut().for_each(|row| row.up = false);
     assert!(problems(status)[0].ends_with("see `haystackctl recover`"));
     let mut status = status_of(1);
-    status.counters.extend(Condition { vacant: 1, ..Condition::healthy(Level::new(1)) }.to_counters(node(2)));
+    status.counters.extend(Condition { vacant: 1, ..Condition::healthy(Level::OLDEST) }.to_counters(node(2)));
     assert!(problems(status)[0].ends_with("see `haystackctl recover`"));
 }
 

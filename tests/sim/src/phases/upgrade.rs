@@ -1,5 +1,6 @@
 //! A rolling upgrade from the previous feature level, amid the faults of the storm.
 
+use haystack_core::directory::finalizer::FINALIZE_AFTER;
 use haystack_wire::level::Level;
 
 use crate::check::Check;
@@ -11,7 +12,8 @@ use crate::world::host::Process;
 /// The pause between two steps of the operator.
 const PAUSE: u64 = 200 * MILLIS;
 
-/// Restarts the daemons of the previous release, and then raises the level. The storm may end first, or the run at `until`.
+/// Restarts the daemons of the previous release, and then raises the level, unless the cluster will.
+/// The storm may end first, or the run at `until`.
 pub(super) fn upgrade(sim: &mut Cluster, until: u64) -> Check {
     let now = sim.world.now();
     let ends = (now + sim.world.scenario.storm).min(until);
@@ -28,7 +30,9 @@ pub(super) fn upgrade(sim: &mut Cluster, until: u64) -> Check {
         } else if world.record.references.directory().mode().level == Level::LATEST {
             world.coverage.add("scenario", "upgraded", 1);
             break;
-        } else if let Process::Admin(administrator) = &mut world.hosts[admin].process {
+        } else if world.scenario.finalize_after == FINALIZE_AFTER
+            && let Process::Admin(administrator) = &mut world.hosts[admin].process
+        {
             administrator.finalize_upgrade(now);
             world.schedule_turn(admin);
         }

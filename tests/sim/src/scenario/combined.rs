@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use haystack_kit::Dice;
 use haystack_wire::frame::Class;
+use haystack_wire::level::Level;
 use haystack_wire::link::{self, Congestion};
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
@@ -70,6 +71,10 @@ pub(super) fn apply(seed: u64, features: Features, scenario: &mut Scenario) {
         // One such member holds the level down. A short storm has no time to restart all.
         scenario.previous_release =
             (0..scenario.shape.founders).filter(|at| *at == 0 || dice.chance(250_000)).collect();
+        scenario.first_level = dice.chance(330_000).then(|| Level::OLDEST.previous());
+        if dice.chance(500_000) {
+            scenario.finalize_after = Duration::from_millis(dice.below(2000));
+        }
         scenario.admins.require_one();
     }
     scenario.features = features;

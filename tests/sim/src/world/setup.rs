@@ -104,6 +104,8 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     } else if world.scenario.previous_release.contains(&host) {
         config.feature_level = Level::LATEST.previous();
     }
+    config.first_level = world.scenario.first_level;
+    config.finalize_after = world.scenario.finalize_after;
     if world.scenario.redis.is_some_and(|gateways| gateways.flushes) {
         config.flush_step = 1 << (host % 3);
     }

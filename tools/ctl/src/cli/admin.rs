@@ -249,12 +249,8 @@ pub(crate) struct Upgrade {
 #[derive(Debug, StructOpt)]
 #[expect(dead_code, reason = "some fields only declare arguments to clap")]
 enum UpgradeCommand {
-    /// Raise the feature level to the highest that all nodes support. Older releases cannot join afterwards. Level 2
-    /// enables `restore`; level 3 enables expiry, counters, transactions, prefixes, watches and locks; level 4 enables
-    /// point-in-time backups, automatic splits, larger transactions, longer times to live, and Redis's databases, data
-    /// types and pub/sub; level 5 enables consumer groups and large values; level 6 enables `user`, `key rotate`, a
-    /// cluster-wide memory_limit, scheduled backups and client-side caching; level 7 enables caches, and one backup schedule
-    /// for all hosts; level 8 enables instant flushes
+    /// Raise the feature level to the highest that all nodes support. No node can be rolled back afterwards. The cluster
+    /// does this by itself 24 hours after an upgrade, unless the setting `auto_finalize` is `no`
     Finalize(Plain),
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client::{AdminTarget, Connection, Error, Maintenance, NodeStatus, Refusal, SlotRange};
 use haystack_wire::database::LEVEL_4_PREFIXES;
-use haystack_wire::level::{Feature, Level};
+use haystack_wire::level::Level;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -16,7 +16,7 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// The total time allowed for asking all other nodes which release they run, or which level they know.
+/// The total time allowed for asking all other nodes which level they know.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
@@ -38,21 +38,28 @@ pub(super) struct FinalizeJson {
 pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
     let (mut connection, view) = connect(context)?;
     view.founded()?;
-    let Some(levels) = Levels::of(&view) else { return Err(too_old(&view, &mut connection, context)) };
-    let level = levels.common.max(levels.current);
+    let levels = Levels::of(&view);
+    let lagging = lagging(&view);
+    let level = match levels.current {
+        current if current.is_served() => levels.common.max(current),
+        // An absent member must not keep the others from serving.
+        _ if lagging.is_empty() => levels.common,
+        _ => Level::OLDEST,
+    };
+    let lagging = lagging.join(", ");
     if level == levels.current && !level.includes(levels.newest) {
-        return Err(behind(&view, levels));
+        let reason = format!("feature level {} is not supported by {lagging}", levels.newest);
+        return Err(ask::refused(&format!("{reason}: upgrade all nodes first")));
     }
     if !level.includes(Level::LATEST) {
         say(&format!(
-            "warning: the upgrade is not complete. This haystackctl supports feature level {}, but an older release \
-             runs on {}. Install the new one there, restart one daemon at a time, and run this command again",
-            Level::LATEST,
-            supporting_at_most(&view, Level::LATEST.previous())
+            "warning: the upgrade is not complete. This haystackctl supports feature level {}, which {lagging} may not. \
+             Install this release there, restart one daemon at a time, and run this command again",
+            Level::LATEST
         ));
     }
     connection.set_timeout(context.timeout);
-    if !levels.current.has(Feature::Collections) && level.has(Feature::Collections) {
+    if levels.current.may_hide_keys() {
         check_reserved_prefixes(&mut connection, context)?;
     }
     let request = Maintenance::RaiseLevel { level: level.number() };
@@ -73,9 +80,7 @@ fn await_level(view: &View, connection: &mut Connection, level: Level, context: 
         while !limit.left().is_zero() {
             connection.set_timeout(limit.left());
             let status = connection.status_of(AdminTarget::Node(node));
-            if !status
-                .is_ok_and(|status| Levels::reported(&status).is_some_and(|known| !known.includes(level)))
-            {
+            if !status.is_ok_and(|status| !Levels::current(&status).includes(level)) {
                 break;
             }
             pause(POLL_PERIOD);
@@ -83,11 +88,10 @@ fn await_level(view: &View, connection: &mut Connection, level: Level, context: 
     }
 }
 
-/// Refuses the upgrade if level 4 would hide a stored key from Redis clients.
+/// Refuses the upgrade if it would hide a stored key from Redis clients.
 fn check_reserved_prefixes(connection: &mut Connection, context: &Context) -> Result<(), Failure> {
     let prefixes = LEVEL_4_PREFIXES.join("`, `");
-    let reserved =
-        format!("feature level {} reserves the key prefixes `{prefixes}`", Feature::Collections.level());
+    let reserved = format!("the new feature level reserves the key prefixes `{prefixes}`");
     match find_reserved_key(connection) {
         Ok(None) => Ok(()),
         Ok(Some(key)) => Err(ask::refused(&format!(
@@ -95,12 +99,9 @@ fn check_reserved_prefixes(connection: &mut Connection, context: &Context) -> Re
              `haystackctl dump` shows, and run this command again",
             output::quoted(&key)
         ))),
-        Err(Error::Refused(Refusal::Forbidden)) => {
-            say(&format!(
-                "warning: {reserved}. Without the read right, this command cannot check that they are unused"
-            ));
-            Ok(())
-        }
+        Err(Error::Refused(Refusal::Forbidden)) => Err(ask::refused(&format!(
+            "{reserved}. To check that they are unused, run this command with a key that also has the read right"
+        ))),
         Err(error) => {
             Err(context.failure(&error, false).prefixed("cannot check for keys with reserved prefixes"))
         }
@@ -120,7 +121,7 @@ fn find_reserved_key(connection: &mut Connection) -> Result<Option<Bytes>, Error
     Ok(None)
 }
 
-/// A partition's lowest key that is not below the text `from`. It uses scans, since listings need feature level 3.
+/// A partition's lowest key that is not below the text `from`. It uses scans, which every feature level has.
 fn first_key_from(
     connection: &mut Connection,
     slots: SlotRange,
@@ -136,38 +137,10 @@ fn first_key_from(
     }
 }
 
-/// Builds the error that names the nodes that do not support the next feature level. It is built here because a
-/// coordinator on an older release cannot name them.
-fn behind(view: &View, levels: Levels) -> Failure {
-    let names = supporting_at_most(view, levels.current);
-    let reason = format!("feature level {} is not supported by {names}", levels.current.number() + 1);
-    ask::refused(&format!("{reason}: upgrade all nodes first"))
-}
-
-/// The names of the members whose release supports no feature level above `level`.
-fn supporting_at_most(view: &View, level: Level) -> String {
-    let is_behind =
-        |row: &&NodeStatus| view.condition(row.node).is_some_and(|node| level.includes(node.supported));
-    let names: Vec<&str> = view.members().filter(is_behind).map(|row| row.name.as_str()).collect();
-    names.join(", ")
-}
-
-/// Builds the error that names the nodes whose release predates feature levels. Such a daemon drops maintenance
-/// requests without a reply, so the client must refuse instead.
-pub(crate) fn too_old(view: &View, connection: &mut Connection, context: &Context) -> Failure {
-    let limit = Limit::of(context.timeout).at_most(SURVEY_TIMEOUT);
-    let mut old = vec![view.base.name.as_str()];
-    for node in view.members().filter(|row| row.up && row.node != Some(view.base.node)) {
-        connection.set_timeout(limit.left());
-        let status = node.node.and_then(|node| connection.status_of(AdminTarget::Node(node)).ok());
-        if status.is_some_and(|status| Levels::reported(&status).is_none()) {
-            old.push(&node.name);
-        }
-    }
-    old.sort_unstable();
-    let verb = if old.len() == 1 { "runs" } else { "run" };
-    ask::refused(&format!(
-        "{} {verb} a release without feature levels: upgrade all nodes first",
-        old.join(", ")
-    ))
+/// The names of the members that are not known to run this release or a later one.
+fn lagging(view: &View) -> Vec<&str> {
+    let lags = |row: &&NodeStatus| {
+        view.condition(row.node).is_none_or(|node| !node.supported.includes(Level::LATEST))
+    };
+    view.members().filter(lags).map(|row| row.name.as_str()).collect()
 }

@@ -382,35 +382,32 @@ fn status_and_partitions_show_the_open_plans() {
     assert_eq!((&shape["groups"][0]["plan"], &shape["groups"][2]["plan"]), (&Value::Null, &2.into()));
 }
 
-/// Exit status 3 proves that `haystackctl` refused by itself. The scripted daemon drops maintenance requests, as the
-/// first release does, so sending one would end with status 4.
-#[test]
-fn upgrade_finalize_is_refused_and_names_the_nodes_on_an_older_release() {
+/// Runs `upgrade finalize` at the oldest feature level, with nodes that support these levels.
+fn finalize_with(supported: [Level; 4]) -> (i32, String) {
     let daemon = cluster();
-    let (status, _, said) = ctl(&daemon, "upgrade finalize");
-    assert!(status == 3 && said.contains("n1 runs a release without feature levels"), "{status}: {said}");
-    daemon.script(|cluster| {
+    daemon.script(move |cluster| {
         let counters = &mut cluster.status.counters;
-        counters.push(("cluster.feature_level".to_owned(), 1));
-        for (number, level) in [(1, 2), (2, 1), (3, 2), (4, 1)] {
-            counters.extend(Condition::healthy(Level::new(level)).to_counters(node(number)));
+        counters.push(("cluster.feature_level".to_owned(), Level::OLDEST.number().into()));
+        for (number, level) in (1..).zip(supported) {
+            counters.extend(Condition::healthy(level).to_counters(node(number)));
         }
     });
-    let (status, _, said) = ctl(&daemon, "upgrade finalize");
-    assert!(status == 3 && said.contains("level 2 is not supported by n2, n4:"), "{status}: {said}");
+    let (status, _, said) = ctl(&daemon, "upgrade finalize --timeout 2");
+    (status, said)
+}
+
+/// Exit status 3 proves that `haystackctl` refused by itself. The scripted daemon drops maintenance requests, so sending
+/// one would end with status 4.
+#[test]
+fn upgrade_finalize_is_refused_and_names_the_nodes_on_an_older_release() {
+    let (status, said) = finalize_with([Level::LATEST, Level::OLDEST, Level::LATEST, Level::OLDEST]);
+    assert!(status == 3 && said.contains("is not supported by n2, n4:"), "{status}: {said}");
 }
 
 #[test]
 fn upgrade_finalize_warns_if_no_daemon_was_restarted_with_this_release() {
-    let daemon = cluster();
-    daemon.script(|cluster| {
-        let counters = &mut cluster.status.counters;
-        counters.push(("cluster.feature_level".to_owned(), 5));
-        counters
-            .extend((1..=4).flat_map(|number| Condition::healthy(Level::new(5)).to_counters(node(number))));
-    });
-    let (_, _, said) = ctl(&daemon, "upgrade finalize --timeout 2");
-    assert!(said.contains("an older release runs on n1, n2, n3, n4.") && said.contains("restart"), "{said}");
+    let (_, said) = finalize_with([Level::OLDEST; 4]);
+    assert!(said.contains("which n1, n2, n3, n4 may not.") && said.contains("restart"), "{said}");
 }
 
 /// The fake daemon drops these requests, as an earlier release does, so sending one would end in a timeout.

@@ -38,6 +38,8 @@ pub(super) enum Caller {
     },
     /// This node, when it requests its own drain.
     Local,
+    /// This node, for a request that it repeats until it sees the effect. The reply is dropped.
+    Unattended,
 }
 
 #[derive(Debug)]
@@ -79,7 +81,9 @@ impl AdminRequests {
             (Some(Decision::Reply(reply)), _) => Some(reply),
             (Some(Decision::Propose { command, done }), _) => self.propose(cx, caller, &command, done).err(),
             (None, Caller::Peer { .. }) => Some(no_coordinator(cx, cluster)),
-            (None, Caller::Client { .. } | Caller::Local) => self.forward(cx, cluster, caller, request).err(),
+            (None, Caller::Client { .. } | Caller::Local | Caller::Unattended) => {
+                self.forward(cx, cluster, caller, request).err()
+            }
         };
         if let Some(reply) = reply {
             self.reply(cx, caller, reply);
@@ -228,6 +232,7 @@ impl AdminRequests {
                 cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Ordered { mark, reply })
             }
             Caller::Local => self.local_replies.push_back(reply),
+            Caller::Unattended => {}
         }
     }
 }

@@ -285,7 +285,7 @@ fn decide_shared(
 }
 
 /// Whether the local replica of the directory has applied its whole log.
-fn is_settled(cx: &Context<'_>) -> bool {
+pub(super) fn is_settled(cx: &Context<'_>) -> bool {
     cx.worker.group(GroupId::DIRECTORY).is_some_and(|own| own.broadcast().applied() == own.broadcast().len())
 }
 

@@ -115,6 +115,10 @@ impl Readiness {
         if !cx.worker.groups().any(Group::votes) && !has_majority(&map.directory.replicas) {
             return Err(Unready::Isolated);
         }
+        let level = cluster.profiles().level().ok_or(Unready::NotMember)?;
+        if !level.is_served() {
+            return Err(Unready::LevelTooLow(level));
+        }
         if self.was_ready {
             return Ok(());
         }

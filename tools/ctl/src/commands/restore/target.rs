@@ -26,7 +26,6 @@ use crate::cli::Restore;
 use crate::clock::{Limit, now, pause, unix_ms};
 use crate::commands::ask::{self, Accepted, Denial};
 use crate::commands::status::{Levels, View, counter, look, names, who};
-use crate::commands::upgrade::too_old;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::meter::Meter;
@@ -68,10 +67,7 @@ impl<'a> Target<'a> {
         may_split: bool,
     ) -> Result<(bool, Option<Splits>), Failure> {
         let view = self.look()?;
-        match Levels::reported(&view.base) {
-            None => return Err(too_old(&view, &mut self.connection, self.context)),
-            Some(_) => view.founded().map_err(|why| with_wait_advice(why.into()))?,
-        }
+        view.founded().map_err(|why| with_wait_advice(why.into()))?;
         let mut resumed = false;
         let mut splits = None;
         self.wait(self.context.timeout, |target, view| {

@@ -79,6 +79,7 @@ impl Cluster {
             level = level.with(Feature::Mandates);
         }
         let mode = ClusterMode { level, splitting, awaits_restore, ..ClusterMode::default() };
+        let mode = ClusterMode { level: self.config.first_level.unwrap_or(mode.level), ..mode };
         let map = match self.inventories.is_empty() {
             true => Some(bootstrap_map(list)),
             false => self.fork_waits_for().is_none().then(|| fork::first_map(list, &self.inventories)),

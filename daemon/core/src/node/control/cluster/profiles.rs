@@ -124,6 +124,19 @@ impl Profiles {
         self.mode
     }
 
+    /// The cluster's feature level, once this node has learned it.
+    pub(in crate::node) fn level(&self) -> Option<Level> {
+        (self.epoch > Epoch(0)).then_some(self.mode.level)
+    }
+
+    /// The highest feature level of this node, or of a linked peer whose profile has arrived.
+    pub(in crate::node) fn reported_by(&self, node: NodeId) -> Option<Level> {
+        if node == self.me {
+            return Some(self.supported);
+        }
+        Some(self.peers.get(&node)?.received?.supported)
+    }
+
     /// The latest sync position that a peer has reported.
     pub(super) fn mark_of(&self, node: NodeId) -> Option<SyncMark> {
         self.marks.get(&node).copied()
