@@ -1,6 +1,8 @@
 """Lists the changes in a package's public API that break programs.
 
-usage: compare.py PACKAGE OLD_TREE NEW_TREE
+usage: compare.py PACKAGE OLD_TREE NEW_TREE [ANNOUNCED]
+
+The file ANNOUNCED lists the deliberate breaks, one per line. Exactly these must be found.
 """
 
 import sys
@@ -39,16 +41,21 @@ def compare(package: str, old_tree: Path, new_tree: Path) -> tuple[list[str], in
 
 
 def main() -> None:
-    if len(sys.argv) != 4:
+    if len(sys.argv) not in (4, 5):
         sys.exit(__doc__)
-    package, old_tree, new_tree = sys.argv[1:]
+    package, old_tree, new_tree, *files = sys.argv[1:]
+    announced = {line for file in files for line in Path(file).read_text().splitlines() if not line.startswith("#")}
     found, count = compare(package, Path(old_tree), Path(new_tree))
+    if stale := sorted(announced.difference(found)):
+        print(*stale, sep="\n", flush=True)
+        sys.exit(f"{package}: these {len(stale)} breaks are announced, but not found. Remove them from {files[0]}.")
+    found = [each for each in found if each not in announced]
     if found:
         print(*found, sep="\n", flush=True)
         sys.exit(
             f"{package}: {len(found)} incompatible changes. Keep the released items, and add new ones beside them."
         )
-    print(f"{package}: all {count} released items are compatible")
+    print(f"{package}: all {count} released items are compatible, apart from {len(announced)} announced breaks")
 
 
 if __name__ == "__main__":

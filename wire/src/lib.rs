@@ -63,6 +63,15 @@ pub use haystack_base::{cache, codec, queue, rng, rope, time};
 pub use haystack_link as link;
 pub use haystack_link::{arena, batch, datagram, frame, keys, seal};
 
+/// The last arm of a match that lists every variant of a `#[non_exhaustive]` enum of this workspace.
+///
+/// Those enums are open for the sake of users' programs. The workspace's crates are built together, so this is reached
+/// only if a variant was added and the match was forgotten.
+#[track_caller]
+pub const fn unlisted_variant() -> ! {
+    panic!("a match lacks a variant of a non-exhaustive enum")
+}
+
 /// A deterministic proptest configuration that writes no regression files.
 #[cfg(test)]
 fn seeded(cases: u32) -> proptest::test_runner::Config {

@@ -7,6 +7,7 @@ use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::message::directory::{NodeRecord, NodeState, PartitionMap};
 use haystack_wire::message::plan::{Order, Purpose};
 use haystack_wire::sorted::SortedMap;
+use haystack_wire::unlisted_variant;
 
 use crate::health::Health;
 use crate::machine::{DirectoryCommand, DirectoryMachine, Proposal, Rejection, named};
@@ -98,6 +99,7 @@ pub fn action_for(
         Order::Set(settings) => {
             decide(DirectoryCommand::Set(*settings), "the settings are in effect".to_owned())
         }
+        _ => unlisted_variant(),
     }
 }
 

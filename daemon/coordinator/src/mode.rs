@@ -7,6 +7,7 @@ use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 use haystack_wire::message::maintenance::{ClusterMode, Maintenance, Restore};
 use haystack_wire::message::splitting::{ModeSetting, PARTITION_SIZE_MIN};
+use haystack_wire::unlisted_variant;
 
 /// The mode after `client`'s request, and a description of the result. `supported` gives a node's highest feature level.
 ///
@@ -81,6 +82,7 @@ pub fn next_mode(
             Ok((ClusterMode { restore: None, awaits_restore, ..mode }, "the restore has ended".to_owned()))
         }
         Maintenance::NewHistory { .. } => Err("send this request to the partition's leader".to_owned()),
+        _ => unlisted_variant(),
     }
 }
 

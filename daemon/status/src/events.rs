@@ -8,6 +8,7 @@ use haystack_wire::message::actions::{Action, ActionRecord};
 use haystack_wire::message::admin::{ClusterEvent, EventRecord};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::splitting::SplitReason;
+use haystack_wire::unlisted_variant;
 use schemars::JsonSchema;
 use serde::Serialize;
 use time::OffsetDateTime;
@@ -112,6 +113,7 @@ pub(crate) fn subject(
         ClusterEvent::Done { plan, group } | ClusterEvent::Aborted { plan, group } => {
             format!("plan {plan}: {}", group_name(*group))
         }
+        _ => unlisted_variant(),
     }
 }
 
@@ -256,6 +258,7 @@ pub fn json<'a>(
         ClusterEvent::Done { plan, group } | ClusterEvent::Aborted { plan, group } => {
             Details::Closed { plan: plan.0, group: group.0 }
         }
+        _ => unlisted_variant(),
     };
     EventJson { number: record.number, time, seen_by, event: record.event.name(), details }
 }

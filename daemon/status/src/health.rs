@@ -10,6 +10,7 @@ use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::Plans;
+use haystack_wire::unlisted_variant;
 
 use crate::level::{self, refusal};
 use crate::plans::learners;
@@ -409,6 +410,7 @@ fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
         (_, Some(Standing::Founding)) if is_founded => Some(format!("{who} is waiting for bootstrap")),
         (_, None) if is_founded => Some(format!("{who} has not reported its state")),
         (_, Some(Standing::Founding) | None) => None,
+        _ => unlisted_variant(),
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::plan::{Plan, PlanStatus, Plans, Purpose};
+use haystack_wire::unlisted_variant;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -108,6 +109,7 @@ pub const fn purpose(purpose: Purpose) -> &'static str {
         Purpose::Degree => "degree",
         Purpose::Balance => "balance",
         Purpose::Split => "split",
+        _ => unlisted_variant(),
     }
 }
 

@@ -8,6 +8,7 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::{GroupStatus, NodeStatus, ReplicaReport};
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::membership::MemberState;
+use haystack_wire::unlisted_variant;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -348,6 +349,7 @@ pub const fn standing_word(standing: Standing) -> &'static str {
         Standing::Founding => "founding",
         Standing::Member => "member",
         Standing::Standby => "standby",
+        _ => unlisted_variant(),
     }
 }
 
@@ -360,6 +362,7 @@ pub const fn state_word(state: NodeState) -> &'static str {
         NodeState::Down => "down",
         NodeState::Draining => "draining",
         NodeState::Gone => "gone",
+        _ => unlisted_variant(),
     }
 }
 
@@ -370,6 +373,7 @@ pub const fn member_word(state: MemberState) -> &'static str {
         MemberState::Suspect => "suspect",
         MemberState::Dead => "dead",
         MemberState::Left => "left",
+        _ => unlisted_variant(),
     }
 }
 

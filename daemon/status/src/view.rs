@@ -10,6 +10,7 @@ use haystack_wire::message::details::{Details, NodeDetails};
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::plan::{PlanStatus, Plans};
+use haystack_wire::unlisted_variant;
 
 use crate::facts::Facts;
 
@@ -288,6 +289,7 @@ pub(crate) fn no_cluster(view: &View) -> Option<&'static str> {
         Standing::Standby => Some("no member of the cluster answers"),
         Standing::Member if view.partitions().next().is_none() => Some("the cluster has no partitions yet"),
         Standing::Member => None,
+        _ => unlisted_variant(),
     }
 }
 

@@ -10,6 +10,7 @@
 
 use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
 use haystack_wire::message::client::{Effect, Versioned};
+use haystack_wire::unlisted_variant;
 use twox_hash::XxHash3_128;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128, xxh3_128_with_seed};
 
@@ -126,6 +127,7 @@ fn reply(session: SessionId, reply: &CachedReply) -> u128 {
                     let hash = |actual: &Versioned| found(actual.version, words(xxh3_128(&actual.value)));
                     (MISMATCH, actual.as_ref().map(hash))
                 }
+                _ => unlisted_variant(),
             };
             let [low, high] = found.unwrap_or([0, 0]);
             let at = saw.0;

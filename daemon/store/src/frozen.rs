@@ -40,6 +40,7 @@ use haystack_wire::codec::{Encode, put_bytes, put_varint};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId};
 use haystack_wire::message::client::{Effect, Outcome};
 use haystack_wire::message::snapshot::Part;
+use haystack_wire::unlisted_variant;
 use std::collections::BTreeMap;
 
 /// First byte of the encoding.
@@ -473,6 +474,7 @@ fn write_answer(answer: &Answer, out: &mut Vec<u8>) {
         Effect::Deleted { previous } => (2 + u8::from(previous.is_some()), *previous, None),
         Effect::Mismatch { actual: None } => (4, None, None),
         Effect::Mismatch { actual: Some(actual) } => (5, Some(actual.version), Some(&actual.value)),
+        _ => unlisted_variant(),
     };
     out.put_u8(kind);
     at.encode(out);

@@ -20,6 +20,7 @@ use haystack_wire::message::directory::{
 };
 use haystack_wire::message::turn::{Envelope, TurnRequest};
 use haystack_wire::slot::{even_partitions, slot_of};
+use haystack_wire::unlisted_variant;
 
 /// Replicated state of one group.
 pub struct GroupState {
@@ -275,6 +276,7 @@ impl GroupState {
                     Expect::Version(version) => {
                         actual.as_ref().is_some_and(|actual| actual.version == *version)
                     }
+                    _ => unlisted_variant(),
                 };
                 if fits {
                     self.data.insert(key.clone(), Versioned { value: value.clone(), version });
@@ -283,6 +285,7 @@ impl GroupState {
                     Effect::Mismatch { actual }
                 }
             }
+            _ => unlisted_variant(),
         };
         self.applied.push((session, seq, write.clone()));
         let reply = Outcome::Applied { at: version, effect };

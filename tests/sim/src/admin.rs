@@ -16,6 +16,7 @@ use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::plan::{Order, Settings};
 use haystack_wire::message::shared::Change;
+use haystack_wire::unlisted_variant;
 
 use crate::actor::Record;
 use crate::check::references::names;
@@ -43,6 +44,7 @@ const fn name(order: &Order) -> &'static str {
         Order::Lead { .. } => "lead",
         Order::Abort { .. } => "abort",
         Order::Set(_) => "set",
+        _ => unlisted_variant(),
     }
 }
 

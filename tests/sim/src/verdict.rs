@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::message::client::Write;
 use haystack_wire::slot::slot_of;
+use haystack_wire::unlisted_variant;
 
 use crate::actor::Record;
 use crate::check::linear::{self, Action, Answer, Call, Verdict};
@@ -156,6 +157,7 @@ fn find<'a>(record: &'a Record, effective: &Effective) -> Result<Option<(usize, 
             let session = Some((effective.session, effective.seq));
             ops.iter().position(|op| op.action == Action::Delete && op.session == session)
         }
+        _ => unlisted_variant(),
     };
     let found = number.map(|at| (at, &ops[at]));
     if let Some((at, op)) = found {

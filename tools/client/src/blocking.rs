@@ -357,8 +357,7 @@ impl Connection {
     }
 
     /// Like [`submit`](Self::submit), but sends the first attempt to the node at position `via`, which forwards it if
-    /// that node is not the leader. This is for testing a cluster; see
-    /// [`Client::submit_via`](crate::core::Client::submit_via).
+    /// that node is not the leader. This is for testing a cluster.
     ///
     /// # Errors
     /// As [`submit`](Self::submit).
@@ -387,6 +386,7 @@ impl Connection {
     ///
     /// # Errors
     /// As [`submit`](Self::submit).
+    #[doc(hidden)]
     pub fn submit_inspection(
         &mut self,
         via: AdminTarget,
@@ -402,6 +402,7 @@ impl Connection {
     ///
     /// # Errors
     /// [`Error::Io`] if the socket fails.
+    #[doc(hidden)]
     pub fn inspection(&mut self) -> Result<Option<Inspected>, Error> {
         self.driver().inspection()
     }
@@ -410,6 +411,7 @@ impl Connection {
     ///
     /// # Errors
     /// As [`submit`](Self::submit).
+    #[doc(hidden)]
     pub fn submit_data(&mut self, request: data::Request) -> Result<OpId, Error> {
         self.driver().submit_data(request)
     }
@@ -418,6 +420,7 @@ impl Connection {
     ///
     /// # Errors
     /// [`Error::Io`] if the socket fails.
+    #[doc(hidden)]
     pub fn data_completion(&mut self, wait: Duration) -> Result<Option<data::Completion>, Error> {
         self.driver().data_completion(wait)
     }

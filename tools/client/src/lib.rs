@@ -3,7 +3,6 @@
 //! - [`Client`] is the handle for applications. It is async, can be cloned and shared, and has all operations:
 //!   expiry, counters, transactions, listings, watches and locks. [`BlockingClient`] is its blocking form.
 //! - [`Connection`] runs single-key operations and pipelines on the calling thread.
-//! - [`core::Client`] is the underlying sans-IO state machine, for custom drivers and simulations.
 //!
 //! # Contract
 //!
@@ -68,8 +67,8 @@
 //! - It needs the rights to read and to write. So does any write of a long value other than a plain `put`.
 //! - If other writers keep changing its keys until the timeout, it is refused as `Overloaded`.
 //! - `TxnOutcome::at` is the new value's version only if the transaction writes exactly one key.
-//! - `resolve` reports it without results. An unknown outcome of its `otherwise` operations is an `Error::Io`, without a
-//!   ticket.
+//! - `resolve` reports it without results. An unknown outcome of its `otherwise` operations is `Error::Unresolvable`,
+//!   which has no ticket.
 //!
 //! # Collections of the Redis port
 //!
@@ -79,22 +78,16 @@
 //!
 //! # Compatibility
 //!
-//! A program that compiles against 0.3.0 or a later release also compiles against the next. That covers the types of
-//! `haystack-wire` that this crate's signatures and fields lead to, but not items that the documentation hides. New enums,
-//! and new structs with only public fields, are `#[non_exhaustive]`.
+//! A program that compiles against one release also compiles against the next, unless docs/changelog.md names a break. That
+//! covers the types of `haystack-wire` that this crate's signatures and fields lead to, but not items that the documentation
+//! hides. The protocol's enums are `#[non_exhaustive]`, so ask an error whether it `is_definite` instead of listing variants.
 //!
 //! Outside Linux, the library uses a portable socket and clock, which the feature `portable` also selects on Linux. They are
 //! tested only on Linux. The system may then fragment datagrams. The clock may also stop during suspend, so that
 //! `LockGuard::is_held` stays true until the next renewal after waking. `LockGuard::fence` is not affected.
-//!
-//! # Programs from before 0.3.0
-//!
-//! In a program for 0.2.0 that uses `haystack_wire::message`, handle the new variants `Expiry::At` and `Select::Dates`. Add
-//! the new fields `Item::date` and `CommitOptions::unclaimed` to your struct literals. If you encode or decode
-//! `CommitOptions` yourself, use `Envelope::wrap` and `Envelope::open`. In a program for 0.1.0, exhaustive matches on the
-//! enums of `haystack_wire::message::data` also need new arms.
 
 mod blocking;
+#[doc(hidden)]
 pub mod core;
 mod event_loop;
 mod handle;
@@ -103,7 +96,6 @@ mod platform;
 mod send_errors;
 
 pub use blocking::{CasOutcome, Connection, Deleted, Page, Resolved, StaleRead};
-pub use core::{AdminTarget, Answer, Completion, Limits, OpId, Operation, Timeouts};
 pub use handle::{
     BlockingClient, BlockingList, BlockingLockGuard, BlockingWatch, Client, ClientError, Condition, Entry,
     Event, EventKind, Invalid, InvalidToken, List, ListOptions, LockGuard, LockOptions, Op, OpResult, Record,
@@ -113,7 +105,10 @@ pub use options::Options;
 pub use send_errors::SendErrors;
 
 #[doc(inline)]
-pub use haystack_client_core::{ClusterConflict, Error, Ticket, Usage, Wait};
+pub use haystack_client_core::{
+    AdminTarget, Answer, ClusterConflict, Completion, Error, Limits, OpId, Operation, Stats, Ticket,
+    Timeouts, Usage, Wait,
+};
 pub use haystack_wire::address::DEFAULT_PORT;
 pub use haystack_wire::ids::{
     ClusterId, DEFAULT_CLUSTER_NAME, GroupId, LogIndex, NodeId, SessionId, Version,

@@ -182,21 +182,20 @@ fn nobody(how: &RequestDetails) -> String {
 
 const fn exit_of(error: &Error, is_write: bool) -> Exit {
     match error {
-        _ if error.is_cluster_conflict() => Exit::Refused,
         // No leader was elected in time. Report this as unreachable, since a script should wait and retry in both
         // cases.
         Error::Refused(Refusal::NotLeader | Refusal::NotReady) => Exit::Unreachable,
-        Error::Refused(_) | Error::Busy | Error::NeverApplied => Exit::Refused,
-        Error::Unknown(_) => Exit::Unknown,
+        Error::Refused(_) | Error::Busy | Error::NeverApplied | Error::ClusterConflict(_) => Exit::Refused,
+        Error::Unknown(_) | Error::Unresolvable => Exit::Unknown,
         Error::SessionExpired { maybe_applied: true, .. } => Exit::Unknown,
         Error::HistoryForked { maybe_applied: true, .. } => Exit::Unknown,
         Error::SessionExpired { .. } | Error::HistoryForked { .. } => Exit::Refused,
         Error::Unreachable(_) | Error::Timeout(_) => Exit::Unreachable,
         Error::Usage(Usage::KeyTooLong { .. } | Usage::ValueTooLong { .. }) => Exit::Refused,
-        Error::Usage(_) => Exit::Usage,
+        Error::Usage(_) | Error::Invalid(_) => Exit::Usage,
         Error::Io { kind: ErrorKind::InvalidInput, .. } => Exit::Usage,
-        Error::Protocol(_) | Error::Io { .. } if is_write => Exit::Unknown,
-        Error::Protocol(_) | Error::Io { .. } => Exit::Unreachable,
+        _ if is_write => Exit::Unknown,
+        _ => Exit::Unreachable,
     }
 }
 

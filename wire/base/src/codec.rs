@@ -25,6 +25,7 @@ pub fn resize_zeroed(bytes: &mut Vec<u8>, len: usize) {
 
 /// Why decoding failed. Each variant names the field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
 pub enum DecodeError {
     /// The input ended inside the field.
     #[error("{0} is truncated")]

@@ -11,6 +11,7 @@ use haystack_wire::message::client::{Effect, Outcome, Refusal, Versioned};
 use haystack_wire::message::data::{Decision, Item, OpResult, Verdict};
 use haystack_wire::message::forward::reply_in;
 use haystack_wire::message::large::LargeReply;
+use haystack_wire::unlisted_variant;
 
 use crate::calls::{decode_decision, take_response};
 use crate::coordinator::Phase;
@@ -51,6 +52,7 @@ fn verdict_of(effect: &Effect) -> Verdict {
             };
             Verdict::Otherwise(vec![OpResult::Got(actual.as_ref().map(item))])
         }
+        _ => unlisted_variant(),
     }
 }
 

@@ -191,7 +191,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`submit`](Self::submit); the request is then not sent. Errors from [`data::check`] other than [`Usage`]
-    /// errors are reported as [`Error::Io`] of kind `InvalidInput`.
+    /// errors are reported as [`Error::Invalid`].
     pub fn submit_data(&mut self, now: Instant, request: Request, deadline: Instant) -> Result<OpId, Error> {
         self.submit_data_as(now, request, false, deadline)
     }

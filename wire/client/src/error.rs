@@ -8,12 +8,10 @@ use haystack_wire::ids::{ClusterId, GroupId, HistoryId, SessionId, Slot};
 use haystack_wire::message::client::{COMMAND_LIMIT, Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::TRANSACTION_BYTES_MAX;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
+use haystack_wire::unlisted_variant;
 use thiserror::Error;
 
 use crate::conflict::ClusterConflict;
-
-/// Marks an [`Error::Io`] as a cluster conflict. No system call fails with this kind.
-const CLUSTER_CONFLICT: io::ErrorKind = io::ErrorKind::InvalidData;
 
 /// The message for a request that the cluster refuses because its feature level is too low.
 #[doc(hidden)]
@@ -38,13 +36,14 @@ pub struct Ticket {
 ///
 /// | variant | was the write applied? |
 /// |---|---|
-/// | `Refused`, `Unreachable`, `Usage`, `Busy`, `NeverApplied` | no |
+/// | `Refused`, `Unreachable`, `Usage`, `Invalid`, `Busy`, `NeverApplied`, `ClusterConflict` | no |
 /// | `SessionExpired`, `HistoryForked` | only if `maybe_applied` |
 /// | `Unknown` | possibly, now or later: resolve the [`Ticket`] to find out |
-/// | `Io` that [is a cluster conflict](Self::is_cluster_conflict) | no |
+/// | `Unresolvable` | possibly, now or later |
 /// | `Protocol`, `Io` in the middle of a call | possibly |
 /// | `Timeout` | not a write: a read, a `Resolve`, or an admin request, which may have been applied |
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
 pub enum Error {
     /// Every attempt was refused before it reached the log. Contains the last reason.
     #[error("refused: {}", Reason(.0))]
@@ -53,6 +52,12 @@ pub enum Error {
     #[error("the outcome is unknown: the write may have been applied, or may still be applied (session {}.{}, number {})",
         .0.session.group, .0.session.index, .0.seq)]
     Unknown(Ticket),
+    /// The `otherwise` operations of a large transaction got no response. They have no ticket, so read their keys.
+    #[error(
+        "the outcome is unknown: the transaction's conditions failed, and its `otherwise` operations may have been \
+        applied, or may still be applied"
+    )]
+    Unresolvable,
     /// The write's session has expired, so the write cannot be applied later. Subsequent writes use a new session.
     #[error("the client session expired; the write was {}", perhaps(*.maybe_applied))]
     SessionExpired {
@@ -83,13 +88,19 @@ pub enum Error {
     /// The request is invalid.
     #[error(transparent)]
     Usage(#[from] Usage),
+    /// The request is invalid for a reason that [`Usage`] does not cover, which the string describes.
+    #[error("invalid request: {0}")]
+    Invalid(String),
+    /// The client's addresses lead to several clusters.
+    #[error("cannot choose a cluster: {0}")]
+    ClusterConflict(ClusterConflict),
     /// This client has too many operations in flight.
     #[error("too many operations are in flight")]
     Busy,
     /// A node sent an unexpected response, described by the string.
     #[error("unexpected response from a daemon: {0}")]
     Protocol(String),
-    /// An operating system call failed, or the addresses lead to [several clusters](Self::is_cluster_conflict).
+    /// An operating system call failed.
     #[error("{doing}: {reason}")]
     Io {
         /// What the client was doing.
@@ -112,21 +123,28 @@ impl Error {
 
     /// Whether the operation was rejected because the client's addresses lead to several clusters. The message lists them.
     pub const fn is_cluster_conflict(&self) -> bool {
-        matches!(self, Self::Io { kind: CLUSTER_CONFLICT, .. })
+        matches!(self, Self::ClusterConflict(_))
     }
 
     /// Whether the operation definitely changed nothing and never will.
     pub const fn is_definite(&self) -> bool {
         match self {
-            _ if self.is_cluster_conflict() => true,
             // An admin request that timed out may have been applied.
-            Self::Unknown(_) | Self::Timeout(_) | Self::Protocol(_) | Self::Io { .. } => false,
+            Self::Unknown(_)
+            | Self::Unresolvable
+            | Self::Timeout(_)
+            | Self::Protocol(_)
+            | Self::Io { .. } => false,
             Self::SessionExpired { maybe_applied, .. } | Self::HistoryForked { maybe_applied, .. } => {
                 !*maybe_applied
             }
-            Self::Refused(_) | Self::NeverApplied | Self::Unreachable(_) | Self::Usage(_) | Self::Busy => {
-                true
-            }
+            Self::Refused(_)
+            | Self::NeverApplied
+            | Self::Unreachable(_)
+            | Self::Usage(_)
+            | Self::Invalid(_)
+            | Self::ClusterConflict(_)
+            | Self::Busy => true,
         }
     }
 
@@ -138,12 +156,13 @@ impl Error {
 
 impl From<ClusterConflict> for Error {
     fn from(conflict: ClusterConflict) -> Self {
-        Self::Io { doing: "cannot choose a cluster", kind: CLUSTER_CONFLICT, reason: conflict.to_string() }
+        Self::ClusterConflict(conflict)
     }
 }
 
 /// An invalid request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
 pub enum Usage {
     /// The key is too long.
     #[error("the key has {bytes} bytes; the maximum is {limit}")]
@@ -177,6 +196,7 @@ pub enum Usage {
 
 /// What an operation was waiting for when it timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Wait {
     /// Nothing: the deadline had already passed.
     Nothing,
@@ -259,6 +279,7 @@ impl fmt::Display for Reason<'_> {
                  `haystackctl config set`"
             ),
             Refusal::Malformed => f.write_str("the daemon does not understand the request; it may run an older version"),
+            _ => unlisted_variant(),
         }
     }
 }
@@ -282,7 +303,9 @@ mod tests {
         assert!(!Error::Unknown(ticket()).is_definite());
         assert!(!Error::SessionExpired { ticket: ticket(), maybe_applied: true }.is_definite());
         assert!(Error::SessionExpired { ticket: ticket(), maybe_applied: false }.is_definite());
+        assert!(!Error::Unresolvable.is_definite());
         assert!(Error::Refused(Refusal::Full).is_definite());
+        assert!(crate::data::Invalid::TooManyKeys { count: 2, limit: 1 }.into_error().is_definite());
         assert!(Error::Unreachable(Wait::Connection).is_definite());
     }
 

@@ -18,7 +18,6 @@
 mod parts;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -135,12 +134,10 @@ pub(super) enum Progress {
 impl Run {
     pub(super) fn new(commit: LargeCommit, limit: PartSize, patience: Duration) -> Result<Self, Error> {
         let is_draining = commit.is_draining;
-        let (parts, home_key) = parts::plan(commit, limit).ok_or_else(|| Error::Io {
-            doing: "invalid request",
-            kind: io::ErrorKind::InvalidInput,
-            reason:
-                "a large commit needs a key, and allows each key one condition on its version and one write"
-                    .into(),
+        let (parts, home_key) = parts::plan(commit, limit).ok_or_else(|| {
+            let rule =
+                "a large commit needs a key, and allows each key one condition on its version and one write";
+            Error::Invalid(rule.to_owned())
         })?;
         let bytes = parts.iter().map(|planned| planned.size.bytes).sum();
         let (furthest, advanced_at, attempt) = Default::default();

@@ -7,6 +7,7 @@ use haystack_wire::ids::{GroupId, LogIndex, NodeId, SessionId, Version, ViewId};
 use haystack_wire::message::admin::{AdminReply, SlotRange};
 use haystack_wire::message::client::{Effect, Expect, Pair, VALUE_LIMIT, Versioned, Write};
 use haystack_wire::message::inspection::Findings;
+use haystack_wire::unlisted_variant;
 
 use crate::config::Limits;
 use crate::error::{Error, Ticket, Usage};
@@ -20,6 +21,7 @@ pub struct OpId(pub(crate) u64);
 
 /// A read or write that a client can submit.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Operation {
     /// Reads a key.
     Get {
@@ -90,6 +92,7 @@ impl Operation {
             }
             Self::Scan { after, .. } => after.as_ref().map_or(0, Bytes::len),
             Self::Write(Write::Delete { .. }) | Self::Get { .. } | Self::Resolve(_) => 0,
+            _ => unlisted_variant(),
         };
         self.key().map_or(0, Bytes::len) + more
     }
@@ -120,12 +123,14 @@ impl Operation {
                 value(new.len().max(old), limits.value)?;
                 value(new.len() + old, room)
             }
+            _ => unlisted_variant(),
         }
     }
 }
 
 /// The daemon to which an admin request is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum AdminTarget {
     /// Any reachable daemon.
     Any,
@@ -137,6 +142,7 @@ pub enum AdminTarget {
 
 /// The answer to an operation. Its positions are log indexes in the group that the operation's completion names.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Answer {
     /// The write was applied at `at`, by this attempt or an earlier one.
     Applied {
@@ -203,5 +209,6 @@ const fn expected(expect: &Expect) -> Option<&Bytes> {
     match expect {
         Expect::Value(value) => Some(value),
         Expect::Absent | Expect::Version(_) => None,
+        _ => unlisted_variant(),
     }
 }

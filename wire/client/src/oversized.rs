@@ -5,7 +5,6 @@
 //! once, so the reads need not be from one instant.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -285,11 +284,7 @@ impl Job {
             // A commit without changes has no effect, whether it applies or not.
             (Err(error), Some((_, false))) if !error.is_definite() => Err(Error::NeverApplied),
             // Resolving the ticket would claim that the conditions held.
-            (Err(error @ Error::Unknown(_)), Some((Verdict::Otherwise(_), _))) => Err(Error::Io {
-                doing: "running the `otherwise` operations of a large transaction",
-                kind: io::ErrorKind::TimedOut,
-                reason: error.to_string(),
-            }),
+            (Err(Error::Unknown(_)), Some((Verdict::Otherwise(_), _))) => Err(Error::Unresolvable),
             // A read has changed nothing.
             (Err(Error::Timeout(wait)), None) => Err(Error::Unreachable(wait)),
             (Err(error), _) => Err(error),

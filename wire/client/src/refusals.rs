@@ -11,6 +11,7 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::download::LONG_VALUE;
 use haystack_wire::message::turn::TurnRequest;
+use haystack_wire::unlisted_variant;
 
 use crate::coordinator::Phase;
 use crate::error::Error;
@@ -105,6 +106,7 @@ pub(super) fn on_refused(
         Refusal::Full | Refusal::TooLarge { .. } | Refusal::Forbidden | Refusal::Malformed => {
             end_refused(op, refusal, groups)
         }
+        _ => unlisted_variant(),
     }
 }
 

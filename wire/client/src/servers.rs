@@ -12,6 +12,7 @@ use haystack_wire::link::{Endpoint, LinkId};
 use haystack_wire::message::ClientMessage;
 use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::{NodeRecord, NodeState, PartitionMap};
+use haystack_wire::unlisted_variant;
 
 use crate::conflict::ClusterConflict;
 use crate::error::Wait;
@@ -468,6 +469,7 @@ impl Servers {
             // In a large cluster, a down node would waste one of the limited connections.
             NodeState::Down => are_few,
             NodeState::Joining | NodeState::Up | NodeState::Suspect | NodeState::Draining => true,
+            _ => unlisted_variant(),
         };
         let there: BTreeMap<NodeId, SocketAddr> = map
             .nodes

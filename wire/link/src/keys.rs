@@ -107,6 +107,7 @@ impl fmt::Display for Rights {
 
 /// Whether a process is a peer or a client. Fixed for the lifetime of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum Role {
     /// A daemon of the cluster.
     Peer,
@@ -131,6 +132,7 @@ impl KeyId {
 
 /// Why a key file is invalid. Messages include the remedy and never key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
 pub enum KeyError {
     /// There is no key.
     #[error("the key file contains no key: create one with `haystackctl key new`")]

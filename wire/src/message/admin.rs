@@ -73,6 +73,7 @@ pub const LATENCY_COUNTERS: [&str; 2] = ["latency.read.", "latency.write."];
 
 /// An administrator's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum AdminRequest {
     /// Requests this daemon's view of the cluster's status.
     Status,
@@ -109,6 +110,7 @@ pub const NO_COORDINATOR: &str = "there is no coordinator";
 
 /// The reply to an [`AdminRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum AdminReply {
     /// The cluster's status.
     Status(Box<Status>),
@@ -141,6 +143,7 @@ pub struct EventRecord {
 
 /// A change of membership, leadership or placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum ClusterEvent {
     /// A node joined or is alive again.
     Alive {

@@ -263,6 +263,7 @@ impl Outcome {
 
 /// What a write did.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Effect {
     /// The value is set.
     Written,
@@ -280,6 +281,7 @@ pub enum Effect {
 
 /// Why a request was refused without being appended to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Refusal {
     /// The responder does not lead the group; see the hint.
     NotLeader,

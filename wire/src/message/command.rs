@@ -54,6 +54,7 @@ pub enum Command {
 
 /// A write to a single key.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Write {
     /// Sets the value.
     Put {
@@ -89,6 +90,7 @@ impl Write {
 
 /// What a CAS expects.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Expect {
     /// The key does not exist.
     Absent,

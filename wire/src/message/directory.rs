@@ -72,6 +72,7 @@ impl NodeInfo {
 
 /// A node's state in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub enum NodeState {
     /// The node is admitted, but the coordinator has not heard from it yet.
     Joining,
@@ -137,6 +138,7 @@ pub enum ProposalStatus {
 
 /// A node's phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Standing {
     /// The node waits for the other initial members, to bootstrap the cluster.
     Founding,

@@ -16,6 +16,7 @@ use crate::level::Level;
 /// The answer is `Done`, `Refused`, `Unknown` or `Again`. The first release drops these requests. Any daemon forwards them
 /// to the coordinator, except for `NewHistory`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Maintenance {
     /// Raise the cluster's feature level. Every node must support it.
     RaiseLevel {

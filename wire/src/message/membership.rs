@@ -61,6 +61,7 @@ pub const PULL_LIMIT: usize = ENTRIES_LIMIT;
 
 /// A member's SWIM state. At equal incarnation, the later variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum MemberState {
     /// The member responds to probes.
     Alive,

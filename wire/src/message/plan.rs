@@ -21,6 +21,7 @@ pub const PLANS_LIMIT: usize = super::directory::GROUPS_LIMIT + 1;
 
 /// Why replicas move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub enum Purpose {
     /// A replica's node is down or gone.
     Repair,
@@ -79,6 +80,7 @@ pub struct Plans {
 
 /// An action that an administrator requests from the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Order {
     /// Move all replicas off a node, then remove it.
     Drain {

@@ -39,6 +39,7 @@ const PAGE: Many<Plain> = Many::of(MESSAGE_LIMIT / 2, 2, Plain);
 /// The type of a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub enum Type {
     /// Fields with values.
     Hash,
@@ -77,6 +78,7 @@ impl Type {
 /// rows before it in its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
 pub enum Index {
     /// Finds an element by its field or member.
     Names,

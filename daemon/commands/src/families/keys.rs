@@ -4,6 +4,7 @@ use bytes::Bytes;
 use haystack_wire::layout::size::estimate;
 use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::Type;
+use haystack_wire::unlisted_variant;
 
 use crate::context::integer;
 use crate::event_classes::{GENERIC, NEW};
@@ -132,6 +133,7 @@ fn encoding(entry: &Entry) -> &'static str {
         Some(Type::List) => "quicklist",
         Some(Type::SortedSet) => "skiplist",
         Some(Type::Stream) => "stream",
+        _ => unlisted_variant(),
     }
 }
 

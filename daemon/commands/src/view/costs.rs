@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use haystack_wire::message::rows::{Index, Row, Type};
+use haystack_wire::unlisted_variant;
 
 /// A key that a view has guessed to be absent, and its miss.
 pub(super) const GUESSED_KEY: usize = 384;
@@ -34,6 +35,7 @@ pub(super) const fn used_row(kind: Type, index: Index) -> usize {
         (Type::Stream, Index::Order) => 168,
         (Type::Hash, _) => 216,
         (Type::Stream, Index::Names) => 512,
+        _ => unlisted_variant(),
     }
 }
 

@@ -7,6 +7,7 @@ use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::layout::stream::groups::Record;
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::rows::{Index, Row, Select};
+use haystack_wire::unlisted_variant;
 use serde::{Deserialize, Serialize};
 
 /// Consecutive stored rows of [`Index::Order`], or a stream's pending entries by their consumers.
@@ -44,6 +45,7 @@ impl Removal {
                 pending.owned_row()
             }
             Index::Names => row,
+            _ => unlisted_variant(),
         };
         (&self.cut.first..=&self.cut.last).contains(&&in_cut.subkey)
     }

@@ -10,6 +10,7 @@ use haystack_wire::layout::stream::groups::Record;
 use haystack_wire::layout::stream::{self, COUNT_MAX, Id, Metadata};
 use haystack_wire::message::large::{LARGE_ROW_LIMIT, LARGE_VALUE_LIMIT};
 use haystack_wire::message::rows::{End, Row, Type};
+use haystack_wire::unlisted_variant;
 
 /// One element of a collection.
 #[derive(Clone, Debug, PartialEq)]
@@ -72,6 +73,7 @@ pub fn elements_of(part: &Part) -> Vec<Element> {
                 .map(|row| Element::Entry(Id::from_subkey(&row.subkey), stream::words(&row.value)))
                 .collect()
         }
+        _ => unlisted_variant(),
     }
 }
 
@@ -124,6 +126,7 @@ pub fn part_of(
         Type::List => pushes.encode(),
         Type::Set | Type::SortedSet => Bytes::new(),
         Type::Stream => stream.encode(),
+        _ => unlisted_variant(),
     };
     Ok(Part { kind, metadata, offset, rows, is_last })
 }

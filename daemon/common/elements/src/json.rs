@@ -7,6 +7,7 @@ use haystack_wire::layout::part::Part;
 use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::layout::stream::{Id, Metadata};
 use haystack_wire::message::rows::Type;
+use haystack_wire::unlisted_variant;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -129,6 +130,7 @@ const fn example(kind: Type) -> &'static str {
         Type::List | Type::Set => r#""text""#,
         Type::SortedSet => r#"["member",1.5]"#,
         Type::Stream => r#"["1700000000000-0",["field","value"]]"#,
+        _ => unlisted_variant(),
     }
 }
 

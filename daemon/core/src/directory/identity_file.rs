@@ -27,6 +27,7 @@ use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, put_bytes, put_v
 use haystack_wire::ids::{ClusterId, NodeId};
 use haystack_wire::message::copies::Inventory;
 use haystack_wire::message::directory::{BootstrapProposal, ListId, NAME_LIMIT, SUCCEEDS_LIMIT};
+use haystack_wire::unlisted_variant;
 use thiserror::Error;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -66,6 +67,7 @@ impl From<DecodeError> for IdentityFileError {
             | DecodeError::Invalid(field)
             | DecodeError::TooLong(field)
             | DecodeError::Trailing(field) => Self::Damaged(field),
+            _ => unlisted_variant(),
         }
     }
 }

@@ -29,6 +29,7 @@ use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::message::{PeerMessage, ServerMessage};
 use haystack_wire::rng::Rng;
+use haystack_wire::unlisted_variant;
 use slog::Logger;
 
 use super::transport::{PeerEvent, Transport};
@@ -246,6 +247,7 @@ impl Control {
                 let peers = self.cluster.liveness(cx.now, cx.transport);
                 to_reply(cx.worker.recover(cx.now, *group, *history, &|node| peers.responds(node)))
             }
+            _ => unlisted_variant(),
         };
         if matches!(reply, Some(AdminReply::Done(_)))
             && let Some(description) = actions::describe(&self.cluster, Request::Admin(request))

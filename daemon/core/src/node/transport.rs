@@ -30,6 +30,7 @@ use haystack_wire::rng::Rng;
 use haystack_wire::rope::SHARED_MIN;
 use haystack_wire::seal::SealError;
 use haystack_wire::sorted::{SortedMap, SortedSet};
+use haystack_wire::unlisted_variant;
 
 use crate::config::Config;
 use crate::faults::Injector;
@@ -203,6 +204,7 @@ impl Transport {
                     None
                 }
             },
+            _ => unlisted_variant(),
         }
     }
 

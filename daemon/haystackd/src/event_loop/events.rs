@@ -10,6 +10,7 @@ use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::maintenance::Mandate;
 use haystack_wire::message::membership::{Member, MemberState};
+use haystack_wire::unlisted_variant;
 use slog::{Logger, debug, info, o, warn};
 
 use super::{EventLoop, Parts, Phase};
@@ -153,5 +154,6 @@ fn log_cluster_event(log: &Logger, local: &Node, event: &ClusterEvent) {
         ClusterEvent::Aborted { plan, group } => {
             info!(log, "plan aborted"; "plan" => plan.0, "group" => group.0)
         }
+        _ => unlisted_variant(),
     }
 }

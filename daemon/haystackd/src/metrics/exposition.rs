@@ -11,6 +11,7 @@ use haystack_status::zones::{self, ZoneLoss};
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::health::Concern;
 use haystack_wire::message::memory::Pressure;
+use haystack_wire::unlisted_variant;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
@@ -103,6 +104,7 @@ impl Collector for Snapshot {
             Standing::Founding => "founding",
             Standing::Member => "member",
             Standing::Standby => "standby",
+            _ => unlisted_variant(),
         };
         page.gauge(
             "standing",

@@ -3,6 +3,7 @@
 use haystack_wire::Instant;
 use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::message::membership::{Accused, GossipBody, Member, MemberState, Update};
+use haystack_wire::unlisted_variant;
 
 use super::config::{DOUBLES_MAX, INCARNATION_MAX, LEAP_MAX, MEMBERS_MAX};
 use super::table::{Record, Suspicion, Tombstone};
@@ -65,6 +66,7 @@ impl Swim {
                 }
                 MemberState::Dead => self.die(now, whom),
                 MemberState::Left => self.end(now, whom, false),
+                _ => unlisted_variant(),
             },
             Update::Suspect { whom, by } => self.suspect(now, whom, by),
             Update::Dead { whom } => self.die(now, whom),
@@ -128,6 +130,7 @@ impl Swim {
                     self.raise_incarnation(now, whom.incarnation);
                 }
             }
+            _ => unlisted_variant(),
         }
     }
 

@@ -6,6 +6,7 @@ use core::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::membership::{GossipBody, MemberState, Update};
+use haystack_wire::unlisted_variant;
 
 use super::Swim;
 use super::config::RELAYS_MAX;
@@ -165,6 +166,7 @@ impl Swim {
             }
             MemberState::Dead => Some(Update::Dead { whom }),
             MemberState::Alive | MemberState::Left => None,
+            _ => unlisted_variant(),
         }
     }
 

@@ -11,6 +11,7 @@ use haystack_wire::message::membership::{
     Accused, BUCKETS, DigestEntry, ENTRIES_LIMIT, GOSSIP_LIMIT, Gossip, GossipBody, MemberState, PULL_LIMIT,
     UPDATES_LIMIT, Update,
 };
+use haystack_wire::unlisted_variant;
 
 use super::Swim;
 use super::config::{MEMBERS_MAX, PAGES_MAX, PAGES_PER_PERIOD};
@@ -413,6 +414,7 @@ impl Swim {
                     self.learn(now, from, Update::Suspect { whom, by: from });
                 }
                 MemberState::Left => self.learn(now, from, Update::Left { whom }),
+                _ => unlisted_variant(),
             }
             if (whom.boot, whom.incarnation) < (self.me.boot, self.me.incarnation) {
                 give.push(Update::Member(self.me.clone()));

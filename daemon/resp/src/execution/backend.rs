@@ -343,7 +343,7 @@ impl Failure {
             }
             Error::Usage(Usage::KeyTooLong { .. }) => refused(Limit::NameSize),
             // This is how the client reports a transaction with too many bytes or operations.
-            Error::Io { .. } => refused(Limit::DataSize),
+            Error::Invalid(_) => refused(Limit::DataSize),
             Error::Refused(Refusal::Forbidden) | Error::Usage(Usage::NoAddress) => refused(Limit::Internal),
             _ => Self::Unavailable(error.to_string()),
         }

@@ -9,6 +9,7 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::GroupStatus;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::Order;
+use haystack_wire::unlisted_variant;
 
 use crate::hosts::share_host;
 use crate::view::View;
@@ -71,6 +72,7 @@ impl Change {
             | Order::Split { .. }
             | Order::Lead { .. }
             | Order::Abort { .. } => None,
+            _ => unlisted_variant(),
         }
     }
 

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use haystack_wire::message::client::SESSION_WINDOW;
 use haystack_wire::message::snapshot::Part;
 use haystack_wire::rng::Rng;
+use haystack_wire::unlisted_variant;
 use proptest::prelude::*;
 
 use super::digests::from_scratch;
@@ -150,6 +151,7 @@ impl Model {
                     Expect::Version(version) => {
                         actual.as_ref().is_some_and(|actual| actual.version == *version)
                     }
+                    _ => unlisted_variant(),
                 };
                 if as_expected {
                     self.records.insert(key.clone(), versioned(value));
@@ -158,6 +160,7 @@ impl Model {
                     Effect::Mismatch { actual }
                 }
             }
+            _ => unlisted_variant(),
         }
     }
 

@@ -24,6 +24,7 @@ use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::{Number, Receipt};
 use haystack_wire::message::large::LargeCall;
 use haystack_wire::slot::slot_of;
+use haystack_wire::unlisted_variant;
 
 #[derive(Debug, Default)]
 struct Session {
@@ -453,12 +454,14 @@ impl Model {
                     Expect::Value(_) if self.collections.contains_key(key) => false,
                     Expect::Value(value) => found.as_ref().is_some_and(|found| found.value == *value),
                     Expect::Version(version) => found.as_ref().is_some_and(|found| found.version == *version),
+                    _ => unlisted_variant(),
                 };
                 if !fits {
                     return Effect::Mismatch { actual: found };
                 }
                 (Some(value.clone()), Effect::Written)
             }
+            _ => unlisted_variant(),
         };
         let change = value.map_or(Change::Delete, |value| Change::Put { value, expiry: Expiry::Never });
         self.change(index, key, &change);

@@ -7,6 +7,7 @@ use haystack_wire::message::client::{Expect, Write};
 use haystack_wire::message::data::{
     Action, Condition, Expiry, Item, Op, OpResult, Test, Transaction, Verdict,
 };
+use haystack_wire::unlisted_variant;
 
 use super::Workload;
 
@@ -124,9 +125,11 @@ pub(crate) fn of_write(write: &Write) -> Transaction {
                 Expect::Absent => Test::Absent,
                 Expect::Value(value) => Test::Value(value.clone()),
                 Expect::Version(version) => Test::Version(*version),
+                _ => unlisted_variant(),
             };
             cas(key, test, value.clone())
         }
+        _ => unlisted_variant(),
     }
 }
 

@@ -16,6 +16,7 @@ use haystack_wire::message::client::{Effect, Refusal, Versioned};
 use haystack_wire::message::data::{Action, Item, Op, OpResult, Transaction, Verdict};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Base;
+use haystack_wire::unlisted_variant;
 
 use super::calls::{self, Call, Outcome};
 use super::{Mix, Observed, Workload};
@@ -259,6 +260,7 @@ fn outcome(reply: Result<Reply, Error>, is_read: bool) -> Result<Outcome, Violat
             Effect::Written => Verdict::Then(vec![OpResult::Done { previous: None }]),
             Effect::Deleted { previous } => Verdict::Then(vec![OpResult::Done { previous }]),
             Effect::Mismatch { actual } => Verdict::Otherwise(got(actual)),
+            _ => unlisted_variant(),
         }),
         Ok(Reply::Data(data::Answer::NeverApplies) | Reply::Plain(Answer::NeverApplies)) => Outcome::Failed,
         Ok(Reply::Data(data::Answer::Expired) | Reply::Plain(Answer::Expired)) => Outcome::Unknown,

@@ -4,6 +4,7 @@ use haystack_core::directory::machine::News;
 use haystack_core::group::Machine;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::plan::Purpose;
+use haystack_wire::unlisted_variant;
 
 use super::daemon::Daemon;
 use super::host::Process;
@@ -46,6 +47,7 @@ pub(crate) fn count_plan(coverage: &mut Coverage, news: &News) {
         Purpose::Degree => "degree",
         Purpose::Balance => "balance",
         Purpose::Split => "split",
+        _ => unlisted_variant(),
     };
     let of_directory = plan.group == GroupId::DIRECTORY;
     coverage.add(part, if of_directory { "of_the_directory" } else { purpose }, 1);
@@ -57,6 +59,7 @@ fn standing(daemon: &Daemon) -> &'static str {
         Standing::Founding => "founding",
         Standing::Member => "member",
         Standing::Standby => "standby",
+        _ => unlisted_variant(),
     }
 }
 

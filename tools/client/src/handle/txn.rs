@@ -6,6 +6,7 @@ use bytes::Bytes;
 use haystack_wire::ids::Version;
 use haystack_wire::message::client::Expect;
 use haystack_wire::message::data::{self as wire, Action, Expiry, Item, Test, Verdict};
+use haystack_wire::unlisted_variant;
 
 use super::{ClientError, own};
 
@@ -122,6 +123,7 @@ impl Condition {
             Expect::Absent => Self::absent(key),
             Expect::Version(version) => Self::version(key, version),
             Expect::Value(value) => Self::new(key, Test::Value(value)),
+            _ => unlisted_variant(),
         }
     }
 

@@ -12,6 +12,7 @@ use haystack_client::{
 use haystack_wire::ids::{HistoryId, SessionId};
 use haystack_wire::message::data::Verdict;
 use haystack_wire::rng::Rng;
+use haystack_wire::unlisted_variant;
 use serde_json::json;
 
 use super::batch::Batch;
@@ -87,6 +88,7 @@ impl Fake {
                     Expect::Version(version) => {
                         actual.as_ref().is_some_and(|found| found.version == *version)
                     }
+                    _ => unlisted_variant(),
                 };
                 if !fits {
                     return Effect::Mismatch { actual };
@@ -94,6 +96,7 @@ impl Fake {
                 (key, value)
             }
             Write::Delete { .. } => panic!("a load deletes nothing"),
+            _ => unlisted_variant(),
         };
         self.applied.push((key.clone(), value.clone()));
         let version = Version { group: GROUP, index: LogIndex(self.applied.len() as u64) };
@@ -123,11 +126,12 @@ impl Fake {
                 Ok(Answer::Read { at: LogIndex(number), found: self.store.get(&key).cloned() })
             }
             Operation::Scan { .. } => panic!("a load scans nothing"),
+            _ => unlisted_variant(),
         }
     }
 
     fn answer_write(&mut self, number: u64, write: Write) -> Result<Answer, Error> {
-        let (Write::Put { key, .. } | Write::Cas { key, .. } | Write::Delete { key }) = &write;
+        let key = write.key();
         if key == "too large" {
             return Err(Error::Refused(Refusal::TooLarge { limit: 3 }));
         }

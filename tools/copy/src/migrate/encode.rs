@@ -12,6 +12,7 @@ use haystack_wire::layout::stream::Metadata;
 use haystack_wire::layout::stream::groups::{Consumer, Group, Pending, Record};
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::{SLOTS, slot_of};
+use haystack_wire::unlisted_variant;
 use redis::{Cmd, ToRedisArgs, cmd};
 
 use super::server::{Features, command};
@@ -78,6 +79,7 @@ impl Draft {
             Type::Set => "SCARD",
             Type::SortedSet => "ZCARD",
             Type::Stream => "XLEN",
+            _ => unlisted_variant(),
         };
         for commands in &mut transactions {
             commands.extend([self.command("PEXPIRE", &[DRAFT_TTL_MS]), self.command(length, &[])]);
@@ -107,6 +109,7 @@ impl Draft {
             Type::Set => ("SADD", usize::MAX),
             Type::SortedSet => ("ZADD", usize::MAX),
             Type::Stream => ("XADD", 1),
+            _ => unlisted_variant(),
         };
         commands.extend(elements.chunks(per_command).map(|elements| self.insert(verb, elements)));
         commands

@@ -14,6 +14,7 @@ use haystack_wire::layout::stream::Metadata;
 use haystack_wire::message::client::KEY_LIMIT;
 use haystack_wire::message::data::{Date, TTL_MAX_MS};
 use haystack_wire::message::rows::Type;
+use haystack_wire::unlisted_variant;
 use redis::{Cmd, FromRedisValue as _, Value};
 
 use super::groups::Groups;
@@ -294,6 +295,7 @@ impl Reading {
             Some(Type::Set) => "SCARD",
             Some(Type::SortedSet) => "ZCARD",
             Some(Type::Stream) => "XINFO STREAM",
+            _ => unlisted_variant(),
         };
         [length]
             .into_iter()
@@ -372,6 +374,7 @@ impl Reading {
             (Type::SortedSet, _) => command("ZRANGE", key, &[&first, &last, "WITHSCORES"]),
             (Type::Stream, None) => command("XRANGE", key, &[cursor, &last_id]),
             (Type::Stream, Some(count)) => command("XRANGE", key, &[cursor, &last_id, "COUNT", &count]),
+            _ => unlisted_variant(),
         }
     }
 
@@ -414,6 +417,7 @@ fn parse_elements(kind: Type, reply: Value) -> Option<Vec<Element>> {
                 let words = words.into_sequence().ok()?.into_iter().map(string).collect::<Option<_>>()?;
                 Element::Entry(parse_id(&text(id)?)?, words)
             }
+            _ => unlisted_variant(),
         });
     }
     Some(elements)

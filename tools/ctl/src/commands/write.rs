@@ -17,6 +17,7 @@ use haystack_status::json;
 use haystack_wire::message::data::{Expiry, Pattern, Transaction};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::rows::Type;
+use haystack_wire::unlisted_variant;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -92,6 +93,7 @@ pub(crate) fn cas(asked: &Cas, context: &Context) -> Result<Exit, Failure> {
             return Ok(Exit::No);
         }
         Effect::Deleted { .. } => return Err(out_of_turn()),
+        _ => unlisted_variant(),
     }
     Ok(Exit::Done)
 }

@@ -1,7 +1,6 @@
 //! The requests of feature level 3, their answers and their limits.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -257,11 +256,7 @@ impl Invalid {
     pub fn into_error(self) -> Error {
         match self {
             Self::Usage(usage) => usage.into(),
-            _ => Error::Io {
-                doing: "invalid request",
-                kind: io::ErrorKind::InvalidInput,
-                reason: self.to_string(),
-            },
+            _ => Error::Invalid(self.to_string()),
         }
     }
 }

@@ -68,6 +68,9 @@ pub(super) const fn is_transient(error: &Error) -> bool {
         error,
         Error::Refused(Refusal::Malformed | Refusal::Forbidden | Refusal::TooLarge { .. } | Refusal::Full)
             | Error::Usage(Usage::KeyTooLong { .. } | Usage::ValueTooLong { .. } | Usage::NoAddress)
+            | Error::Invalid(_)
+            | Error::ClusterConflict(_)
+            | Error::Unresolvable
             | Error::Protocol(_)
             | Error::Io { .. }
     )

@@ -10,6 +10,7 @@ use haystack_wire::message::plan::{Order, Settings};
 use haystack_wire::message::roles::PREFERRED_ZONES;
 use haystack_wire::message::shared::{Change, UserEntry};
 use haystack_wire::message::splitting::ModeSetting;
+use haystack_wire::unlisted_variant;
 
 use super::cluster::Cluster;
 use super::coordinator::Request;
@@ -61,6 +62,7 @@ pub(super) fn describe(cluster: &Cluster, request: Request<'_>) -> Option<String
         },
         Request::Configure(Change::SkipRestore) => "found --without-restore".to_owned(),
         Request::Configure(_) => return None,
+        _ => unlisted_variant(),
     })
 }
 
@@ -80,6 +82,7 @@ fn of_order(cluster: &Cluster, order: &Order) -> String {
         Order::Lead { group, node } => format!("move the leader of group {group} to {}", name(node)),
         Order::Abort { plan } => format!("abort plan {plan}"),
         Order::Set(settings) => of_settings(cluster.map().map(|map| &map.settings), settings),
+        _ => unlisted_variant(),
     }
 }
 

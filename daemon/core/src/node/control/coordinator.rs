@@ -14,6 +14,7 @@ use haystack_wire::message::shared::Change;
 use haystack_wire::message::splitting::{LoadReport, ModeSetting, Oversized, SplitReason};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::sorted::{SortedMap, SortedSet};
+use haystack_wire::unlisted_variant;
 
 use super::Context;
 use super::cluster::{Cluster, node_info};
@@ -323,6 +324,7 @@ fn member_statuses(
             MemberState::Alive if is_compatible || is_admitted => Health::Alive,
             MemberState::Alive | MemberState::Suspect => Health::Doubtful,
             MemberState::Dead => Health::Silent,
+            _ => unlisted_variant(),
         };
         statuses.insert(member.node, status(node_info(member), health, membership.silence(member.node)));
     }

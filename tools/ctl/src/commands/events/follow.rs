@@ -7,6 +7,7 @@ use haystack_client::{Error, NodeId, Status};
 use haystack_status::splits::Reasons;
 use haystack_wire::message::actions::ActionRecord;
 use haystack_wire::message::admin::{ClusterEvent, EventRecord};
+use haystack_wire::unlisted_variant;
 
 /// The source of events: a real cluster, or a test double.
 pub(super) trait Source {
@@ -217,5 +218,6 @@ const fn subject(event: &ClusterEvent) -> Option<NodeId> {
         | ClusterEvent::Planned { .. }
         | ClusterEvent::Done { .. }
         | ClusterEvent::Aborted { .. } => None,
+        _ => unlisted_variant(),
     }
 }

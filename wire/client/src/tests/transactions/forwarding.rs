@@ -88,7 +88,7 @@ fn oversized_payloads_and_receipts_are_not_sent() {
     {
         assert!(matches!(
             sim.client.submit_data(sim.now, request, sim.now + ms(1000)),
-            Err(Error::Io { .. })
+            Err(Error::Invalid(_))
         ));
     }
 }
