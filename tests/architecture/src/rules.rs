@@ -95,7 +95,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("tools/linear", &[]),
     ("daemon/common/allocator", &[]),
     ("daemon/common/memory", &[]),
-    ("daemon/common/password", &[]),
+    ("daemon/common/password", &["haystack-input"]),
     ("daemon/common/signals", &[]),
     ("daemon/status", &["haystack-wire", "haystack-client-core", "haystack-input"]),
     ("daemon/common/input", &[]),

@@ -10,6 +10,7 @@
 //! Keys with a hash tag, such as `{user7}.name`, are therefore plain lines. Invalid JSON is an error. So is a plain
 //! line that ends with a carriage return, which would otherwise silently become part of the value.
 
+pub(crate) mod doubts;
 pub(crate) mod redis;
 
 use std::borrow::Cow;
@@ -28,7 +29,7 @@ use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use schemars::JsonSchema;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-use serde_json::{Number, Value};
+use serde_json::Value;
 
 /// The maximum line length in bytes: the longest key and value with every byte escaped, plus the JSON syntax. Unit
 /// tests have a lower one, which they can reach quickly.
@@ -102,10 +103,21 @@ impl Record {
     }
 
     /// Sets the time to live from the text of a `ttl_ms` field, if there is one.
-    pub(crate) fn with_ttl(self, text: Option<impl ToString>) -> Result<Self, BadLine> {
-        let parse =
-            |text: String| text.parse().ok().filter(|ms| (1..=TTL_MAX_MS).contains(ms)).ok_or(BadLine::Ttl);
-        Ok(Self { ttl_ms: text.map(|text| parse(text.to_string())).transpose()?, ..self })
+    pub(crate) fn with_ttl(self, text: Option<&str>) -> Result<Self, BadLine> {
+        let parse = |text: &str| {
+            // Three zeros could be thousands, as in `5.000`.
+            let whole = [".0", ".00"].iter().find_map(|zeros| text.strip_suffix(zeros)).unwrap_or(text);
+            whole.parse().ok().filter(|ms| (1..=TTL_MAX_MS).contains(ms)).ok_or(BadLine::Ttl)
+        };
+        Ok(Self { ttl_ms: text.map(parse).transpose()?, ..self })
+    }
+
+    /// The same for a JSON number or string.
+    pub(crate) fn with_json_ttl(self, field: Option<Value>) -> Result<Self, BadLine> {
+        match field {
+            Some(Value::String(text)) => self.with_ttl(Some(&text)),
+            other => self.with_ttl(other.map(|number| number.to_string()).as_deref()),
+        }
     }
 }
 
@@ -157,7 +169,7 @@ struct Fields<'a> {
     value: Option<Cow<'a, str>>,
     #[serde(borrow)]
     value_b64: Option<Cow<'a, str>>,
-    ttl_ms: Option<Number>,
+    ttl_ms: Option<Value>,
     /// Written by `dump --json`, and ignored when loading.
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
@@ -241,7 +253,7 @@ pub fn parse_json(line: &[u8]) -> Result<Record, BadLine> {
         BadLine::Json(error.to_string().replace(" at line 1 column ", " at column "))
     })?;
     let name = field(read.key, read.key_b64, "key", "key_b64")?;
-    Record::typed(&name, value_field(read.value, read.value_b64)?, read.typed)?.with_ttl(read.ttl_ms)
+    Record::typed(&name, value_field(read.value, read.value_b64)?, read.typed)?.with_json_ttl(read.ttl_ms)
 }
 
 /// The bytes of `value` or `value_b64`, if one of them is given.
@@ -325,9 +337,11 @@ pub fn write_key(key: &[u8], out: &mut Vec<u8>) {
 ///
 /// One `key<TAB>value` line is enough for detection to recognize a dump, but keys with empty values are normally
 /// written without a tab. If no tab has been written yet and most keys so far resemble CSV or JSON, the writer appends
-/// a tab to the current key. A key that resembles a command always gets one.
+/// a tab to the current key. A key that resembles a command always gets one. A line that would raise [`doubts`] is written
+/// as JSON.
 #[derive(Debug, Default)]
 pub(crate) struct DumpWriter {
+    has_lines: bool,
     has_tab: bool,
     /// The number of ordinary bare keys written, minus the number that resemble another format.
     margin: i64,
@@ -338,13 +352,19 @@ impl DumpWriter {
     pub(crate) fn write(&mut self, record: &Record, out: &mut Vec<u8>) {
         let Record { key, value, .. } = record;
         let start = out.len();
+        let is_first = !std::mem::replace(&mut self.has_lines, true);
         write(record, out);
-        if looks_like_json(&out[start..]) {
+        let line = &out[start..out.len() - 1];
+        if looks_like_json(line) {
             return;
+        }
+        if doubts::is_doubtful(line, is_first) {
+            out.truncate(start);
+            return write_fields(record, Some(key), Some(value), None, out);
         }
         self.has_tab |= !value.is_empty();
         if !self.has_tab {
-            self.margin += if key.iter().any(|byte| b",;\"[".contains(byte)) { -1 } else { 1 };
+            self.margin += if key.iter().any(|byte| b",;|\"[".contains(byte)) { -1 } else { 1 };
         }
         if (!self.has_tab && self.margin < 0) || (value.is_empty() && redis::is_command(key)) {
             out.insert(out.len() - 1, b'\t');

@@ -68,8 +68,8 @@ pub fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
         if metadata.is_dir() {
             return Err(Failure::usage(format!("cannot read {name}: it is a directory")));
         }
-        if let Some(database) = asked.db.filter(|_| metadata.is_file()) {
-            check_one_database(&file, database, asked).map_err(|problem| unsuitable(&name, &problem))?;
+        if metadata.is_file() {
+            check_file(&file, asked).map_err(|problem| unsuitable(&name, &problem))?;
         }
         (Box::new(file), metadata.is_file().then_some(metadata.len()))
     };
@@ -79,6 +79,9 @@ pub fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     let connection = is_pipe.then(|| connect(context)).transpose()?;
     let name = if name == "-" { "standard input".to_owned() } else { name };
     let source = source::open(input, is_pipe, asked).map_err(|problem| unsuitable(&name, &problem))?;
+    if let Some(warning) = source.warning {
+        say(warning);
+    }
     let mut connection = connection.map_or_else(|| connect(context), Ok)?;
     if let Parser::Csv(layout) = source.parser {
         let first = if layout.has_header { "a header" } else { "data (--header skips it)" };
@@ -131,13 +134,16 @@ fn unsuitable(name: &str, problem: &str) -> Failure {
     Failure::usage(format!("cannot load {name}: {problem}. Nothing was written"))
 }
 
-/// Reads and rewinds the file, so that one with several databases is refused before the first write.
-fn check_one_database(mut file: &File, target: Database, asked: &Load) -> Result<(), String> {
+/// Reads and rewinds the file, so that one that cannot be loaded to its end, or has too many databases, is refused before
+/// the first write.
+fn check_file(mut file: &File, asked: &Load) -> Result<(), String> {
     let source = source::open(Box::new(file.try_clone().map_err(|error| error.to_string())?), false, asked)?;
-    let mut renumbering = Renumbering::new(target);
-    // The load itself reports input that cannot be read.
-    for lines in input::start(source.reader, source.parser).into_iter().flatten() {
-        renumbering.apply(lines)?;
+    let mut renumbering = asked.db.map(Renumbering::new);
+    for batch in input::start_check(source.reader, source.parser) {
+        let lines = batch?;
+        if let Some(renumbering) = &mut renumbering {
+            renumbering.apply(lines)?;
+        }
     }
     file.rewind().map_err(|error| error.to_string())
 }

@@ -77,19 +77,9 @@ fn read(source: impl Read) -> Result<String, String> {
     if bytes.len() > FILE_BYTES_MAX {
         return Err(too_long());
     }
-    // Windows PowerShell redirects output as UTF-16.
-    let utf16 = |units: &[[u8; 2]], unit: fn([u8; 2]) -> u16| {
-        char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<String, _>>().ok()
-    };
-    let text = match bytes.as_chunks() {
-        (units @ [[0xff, 0xfe], ..], []) => utf16(units, u16::from_le_bytes),
-        (units @ [[0xfe, 0xff], ..], []) => utf16(units, u16::from_be_bytes),
-        _ => str::from_utf8(&bytes).ok().map(str::to_owned),
-    };
     let text =
-        text.filter(|text| !text.contains('\0')).ok_or("the password is not text: save it as UTF-8")?;
-    let line = text.trim_start_matches('\u{feff}');
-    let line = line.strip_suffix('\n').unwrap_or(line);
+        haystack_input::text::decode(&bytes).map_err(|_| "the password is not text: save it as UTF-8")?;
+    let line = text.strip_suffix('\n').unwrap_or(&text);
     let password = line.strip_suffix('\r').unwrap_or(line);
     check(password).map(|()| password.to_owned())
 }

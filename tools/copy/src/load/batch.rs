@@ -4,13 +4,11 @@ use std::cell::{Cell, RefCell};
 use std::io::{self, Read};
 use std::sync::mpsc::SyncSender;
 
+use crate::context::say;
 use crate::lines::{BadLine, Record};
 
 /// The maximum number of lines per batch.
 const BATCH_LINES: usize = 256;
-/// The warning for a row whose key column is empty.
-pub(super) const EMPTY_KEY: &str =
-    "has an empty key; such rows overwrite each other, so check the key column";
 
 /// What a line holds.
 #[derive(Debug)]
@@ -47,11 +45,19 @@ pub(super) struct Sink {
     batch: RefCell<Vec<Line>>,
     /// The input offset at which the previous record ended.
     offset: Cell<u64>,
+    /// False in a pass that only checks the input, so that no warning appears twice.
+    warns: bool,
 }
 
 impl Sink {
-    pub(super) fn new(sender: SyncSender<Batch>) -> Self {
-        Self { sender, batch: RefCell::default(), offset: Cell::new(0) }
+    pub(super) fn new(sender: SyncSender<Batch>, warns: bool) -> Self {
+        Self { sender, batch: RefCell::default(), offset: Cell::new(0), warns }
+    }
+
+    pub(super) fn warn(&self, warning: &str) {
+        if self.warns {
+            say(&format!("warning: {warning}"));
+        }
     }
 
     /// Sends the last batch, and then the error that has ended the input, if any. The records before an error are valid.

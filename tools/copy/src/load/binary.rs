@@ -3,6 +3,8 @@
 const EXTRACT: &str = "extract it first, or save a spreadsheet as CSV";
 const EXPORT: &str = "export the records as CSV or JSON lines";
 pub(super) const IMPORT: &str = "start a `redis-server` on it, and use `haystackctl import`";
+/// This byte order mark begins like that of UTF-16.
+pub(super) const UTF_32LE: &[u8] = b"\xff\xfe\0\0";
 const FROM_UTF32: &str = "convert it with `iconv -f UTF-32 -t UTF-8`";
 
 /// Known binary formats: the offset and bytes of the signature, the format's name, and advice for the user.
@@ -22,7 +24,7 @@ const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
     (0, b"PAR1", "a Parquet file", EXPORT),
     (0, b"%PDF-", "a PDF document", EXPORT),
     (16, b"\xed\xda\x0c\xed", "an etcd (bbolt) snapshot", "export it with `etcdctl get --prefix '' -w json`"),
-    (0, b"\xff\xfe\0\0", "UTF-32 text", FROM_UTF32),
+    (0, UTF_32LE, "UTF-32 text", FROM_UTF32),
     (0, b"\0\0\xfe\xff", "UTF-32 text", FROM_UTF32),
 ];
 
@@ -37,7 +39,7 @@ fn is_redis_protocol(sample: &[u8]) -> bool {
     lines.next().is_some_and(|name| Some(name.len()) == name_length)
 }
 
-/// Rejects a sample that is not text, or holds Redis commands. Legacy 8-bit encodings pass: keys and values are bytes.
+/// Rejects a sample that is not text, or holds Redis commands. The parsers find text that is not UTF-8.
 pub(super) fn reject(sample: &[u8]) -> Result<(), String> {
     if is_redis_protocol(sample) {
         return Err(format!(

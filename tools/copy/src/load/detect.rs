@@ -11,7 +11,7 @@ use serde::de::IgnoredAny;
 use super::json::Schema;
 use super::{Load, binary, table};
 use crate::lines::redis::{self, Verdict};
-use crate::lines::{self, looks_like_json};
+use crate::lines::{self, doubts, looks_like_json};
 
 /// A value of `--format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +65,8 @@ pub(super) enum Parser {
 pub(super) enum Syntax {
     /// Like `Dump`, except that a line of only spaces is skipped instead of loaded as a key.
     Tsv,
+    /// Like `Tsv`, but the operator has not named the format, so the input ends at a line that raises [`doubts`].
+    Guessed,
     /// Exactly what [`lines::parse`] accepts.
     Dump,
     /// Every line is a JSON object, possibly indented.
@@ -75,7 +77,7 @@ impl Syntax {
     /// The corresponding value of `--format`.
     pub(super) const fn name(self) -> &'static str {
         match self {
-            Self::Tsv => "tsv",
+            Self::Tsv | Self::Guessed => "tsv",
             Self::Dump => "dump",
             Self::Json => "jsonl",
         }
@@ -144,9 +146,10 @@ impl<'a> Sample<'a> {
             && self.count(is_pair) == 0
     }
 
-    /// Whether further lines could well show that the input holds Redis commands.
-    pub(super) fn may_begin_commands(&self) -> bool {
+    /// Whether further lines could well show that the input holds Redis commands, or a spreadsheet's table.
+    pub(super) fn may_mislead(&self) -> bool {
         redis::verdict(&self.lines) == Verdict::Undecided
+            || matches!(self.lines[..], [only] if doubts::may_head_table(only.strip_suffix(b"\r").unwrap_or(only)))
     }
 
     fn is_etcd(&self) -> bool {
@@ -184,7 +187,17 @@ pub(super) fn parser(sample: &Sample<'_>, args: &Load) -> Result<Parser, String>
         {
             return Err("its lines end with CR only; convert it with `tr '\\r' '\\n'`".to_owned());
         }
-        Format::Auto | Format::Tsv => Parser::Lines { syntax: Syntax::Tsv, header },
+        Format::Tsv if args.format == Format::Tsv || extension(&args.file) == "dump" => {
+            Parser::Lines { syntax: Syntax::Tsv, header }
+        }
+        Format::Auto | Format::Tsv if sample.resembles_etcd_listing() => {
+            return Err("it looks like the default output of `etcdctl get`; export it with `-w json`, or use --format tsv \
+                        to load each line as a key".to_owned());
+        }
+        Format::Auto | Format::Tsv => {
+            doubts::check_start(sample.text, header)?;
+            Parser::Lines { syntax: Syntax::Guessed, header }
+        }
         _ if header == Some(true) => return Err("--header applies only to --format csv and tsv".to_owned()),
         Format::Dump => Parser::Lines { syntax: Syntax::Dump, header },
         Format::JsonLines => Parser::Lines { syntax: Syntax::Json, header },
@@ -273,7 +286,7 @@ fn detect(sample: &Sample<'_>, extension: &str) -> Result<Format, String> {
             Err("the format is ambiguous: use --delimiter tab for tab-separated CSV, or --format tsv"
                 .to_owned())
         }
-        "tsv" | "dump" => Ok(Format::Tsv),
+        "dump" => Ok(Format::Tsv),
         _ if has_tsv || pairs == sample.lines.len() => Ok(Format::Tsv),
         "yaml" | "yml" | "xml" | "html" | "toml" | "ini" | "env" | "properties" | "sql" => Err(format!(
             ".{extension} files are not supported. Convert it to CSV or JSON lines, or use --format tsv to load each \

@@ -106,7 +106,10 @@ fn json_and_csv_records_may_have_a_time_to_live() {
     for (line, text) in [
         ("-", format!("{record}\nb\t2\n")),
         ("x.json", format!(r#"[{record}, {{"key":"b","value":"2","ttl_ms":null}}]"#)),
+        ("-", format!("{}\nb\t2\n", record.replace("500", "500.0"))),
+        ("x.json", format!(r#"[{}, {{"key":"b","value":"2"}}]"#, record.replace("500", "\"500\""))),
         ("x.csv", "key,value,ttl_ms\na,1,500\nb,2,\n".to_owned()),
+        ("x.csv", "key,value,ttl_ms\na,1,500.0\nb,2,\n".to_owned()),
         ("x.tsv --delimiter tab", "key\tvalue\tttl_ms\na\t1\t500\nb\t2\t\n".to_owned()),
         ("x.csv --header", "TTL_ms;note;key;value\n500;x;a;1\n;y;b;2\n".to_owned()),
     ] {
@@ -114,9 +117,11 @@ fn json_and_csv_records_may_have_a_time_to_live() {
     }
     let (records, errors) = load("x.tsv --header", "key\tvalue\tttl_ms\na\t1\t500\n");
     assert!(records.is_empty() && errors.contains("--delimiter tab"), "{errors}");
-    let (records, errors) = load("x.csv", "key,value,ttl_ms\na,1,30s\nb,2\n");
-    assert_eq!(records, ["b=2"]);
-    assert!(errors.starts_with("line 2: `ttl_ms` must be a whole number"), "{errors}");
+    for ttl in ["30s", "5.000", "1.5", "8.64E+07"] {
+        let (records, errors) = load("x.csv", format!("key,value,ttl_ms\na,1,{ttl}\nb,2\n"));
+        assert_eq!(records, ["b=2"]);
+        assert!(errors.starts_with("line 2: `ttl_ms` must be a whole number"), "{errors}");
+    }
 }
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {
@@ -206,7 +211,7 @@ fn a_dump_loads_even_if_its_first_key_or_file_name_suggests_another_format() {
     assert_eq!(load("- --format tsv", "a,b\nc,d\n"), clean(&["a,b=", "c,d="]));
     assert_eq!(load("- --format dump", "  \nk\t\0\n"), clean(&["  =", "k=\0"]));
     assert_eq!(load("-", " \t \n"), clean(&[" = "]));
-    assert_eq!(load("words", b"A\ncaf\xe9\n").0.len(), 2);
+    assert_eq!(load("words --format dump", b"A\ncaf\xe9\n").0.len(), 2);
 }
 
 #[test]
@@ -220,6 +225,12 @@ fn ambiguous_or_unsupported_input_yields_no_record_and_names_the_remedy() {
         ("f.csv", b"name,city\na,b\n", "--no-header"),
         ("f.csv", b"city,people\na,1\nb,2\n", "--no-header"),
         ("f.csv", b"Report,\nkey,value\na,b\n", "above its header"),
+        ("f.csv", b"Report,\na,b\n", "as a title"),
+        ("-", b"Report\n\nkey\tvalue\na\tb\n", "above its header"),
+        ("- --header", b"Value\tKey\nb\ta\n", "--delimiter tab"),
+        ("-", b"a\tM\xfcller\n", "WINDOWS-1252"),
+        ("-", b"/app/a\none\n/app/b\ntwo\n", "-w json"),
+        ("f.csv", b"\"a\"b,c\n", "closing quote"),
         ("f.csv", b"a,b,c\n", "2 CSV columns"),
         ("f.csv", b"a, b\nc, d\n", "space after"),
         ("f.csv", b"key\tvalue\na\tb\n", "--delimiter tab"),
@@ -236,6 +247,63 @@ fn ambiguous_or_unsupported_input_yields_no_record_and_names_the_remedy() {
     for (line, bytes, remedy) in cases {
         let (records, error) = load(line, *bytes);
         assert!(records.is_empty() && error.contains(remedy), "{remedy}: {records:?} {error}");
+    }
+}
+
+#[test]
+fn a_spreadsheets_table_is_refused_with_its_cause_and_loads_with_the_remedy() {
+    const AS_TABLE: &str = "--delimiter tab";
+    let cases: &[(&str, &str, &str, &[&str])] = &[
+        (
+            "a\t1\r\nb\t\"x\ny\"\r\n",
+            "line 2 has a quoted cell with a line break",
+            AS_TABLE,
+            &["a=1", "b=x\ny"],
+        ),
+        ("a\t\"x\n\n\"\"y\"\"\nz\"\n", "line 1 has a quoted cell", AS_TABLE, &["a=x\n\n\"y\"\nz"]),
+        ("a\t1\nb\t\"{\"\"c\"\":2}\"\n", "line 2 has a quoted cell", AS_TABLE, &["a=1", "b={\"c\":2}"]),
+        ("a\t1\r\nb\t\"x, y\"\r\n", "line 2 has a quoted cell", AS_TABLE, &["a=1", "b=x, y"]),
+        ("\"a\"\t\"1\"\n", "line 1 has a quoted cell", AS_TABLE, &["a=1"]),
+        ("value\tkey\n1\ta\n", "value before the key", AS_TABLE, &["a=1"]),
+        ("a\t1\t\t\nb\t2\t\t\n", "more than two columns", AS_TABLE, &["a=1", "b=2"]),
+        ("Key\tValue\r\na\t1\r\n", "may be a header", "--header", &["a=1"]),
+        ("Customer export\na\t1\n", "may be a title", "--header", &["a=1"]),
+        ("Customers\t\n\t\na\t1\n", "may be a title", "--header", &["a=1"]),
+        ("a;x\nb;y\n", "may be CSV", "--format csv", &["a=x", "b=y"]),
+        ("a|x\nb|y\n", "may be CSV", "--format csv", &["a=x", "b=y"]),
+    ];
+    for (text, cause, remedy, meant) in cases {
+        for name in ["f.tsv", "f.txt", "-"] {
+            let (records, error) = stream(name, text.as_bytes(), true);
+            assert!(
+                records.is_empty() && error.contains(cause) && error.contains(remedy),
+                "{text:?}: {error}"
+            );
+            assert_eq!(load(&format!("{name} {remedy}"), *text), clean(meant), "{text:?}");
+        }
+    }
+    // These are records in any dump.
+    assert_eq!(
+        load("-", "a\t\"json\"\nb\t\"open\nkey\tvalue\n"),
+        clean(&["a=\"json\"", "b=\"open", "key=value"])
+    );
+    assert_eq!(load("-", "key\tvalue\n"), clean(&["key=value"]));
+}
+
+#[test]
+fn a_file_is_checked_to_its_end_before_the_first_write() {
+    for (name, delimiter, last, cause) in [
+        ("f.txt", "\t", &b"k\tM\xfcller\n"[..], "line 40001 is not valid UTF-8"),
+        ("f.txt", "\t", b"k\t\"x\ny\"\n", "line 40001 has a quoted cell"),
+        ("f.txt", "\t", b"\tv\n", "line 40001 has an empty key"),
+        ("f.csv", ",", b"k,M\xfcller\n", "line 40001 is not valid UTF-8"),
+    ] {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(&[format!("user:1{delimiter}Alice\n").repeat(40_000).as_bytes(), last].concat())
+            .unwrap();
+        io::Seek::rewind(&mut file).unwrap();
+        let error = super::check_file(&file, &args(name)).unwrap_err();
+        assert!(error.contains(cause), "{error}");
     }
 }
 
@@ -281,7 +349,7 @@ fn keys_that_only_resemble_redis_commands_load() {
         ("-", "GET /index.html\nGET /about\n"),
         ("-", "SET a 1\tstores a string\nDEL a\tdeletes it\n"),
         ("-", "SET\ta 1\nDEL\ta\n"),
-        ("-", "set\tverb\tto put\n"),
+        ("f.dump", "set\tverb\tto put\n"),
         ("-", "SET a 1\nSET b 2\nc\t3\n"),
         ("f.csv", "SET a 1,x\nSET b 2,y\n"),
         ("- --format tsv", "SET a 1\n"),
@@ -344,7 +412,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(0x6861_7973), ..ProptestConfig::default() })]
 
     #[test]
-    fn any_dump_is_auto_detected(pairs in prop::collection::vec((r#"[\[\]{}",; a1]{0,4}"#, "[ \t]?"), 0..5)) {
+    fn any_dump_is_auto_detected(pairs in prop::collection::vec((r#"[\[\]{}",;|/ a1]{0,4}|key|value"#, r#"[ \t]?|["a]{1,4}|key|value"#), 0..5)) {
         let mut writer = DumpWriter::default(); let mut dump = Vec::new();
         for (key, value) in &pairs {
             writer.write(&Record::new(key.to_string().into(), value.to_string().into()).unwrap(), &mut dump);

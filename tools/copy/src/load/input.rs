@@ -4,10 +4,10 @@ use std::io::{self, Read};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 
-use super::batch::{Batch, Content, EMPTY_KEY, Flushing, Sink};
+use super::batch::{Batch, Content, Flushing, Sink};
 use super::detect::{Parser, Syntax};
 use super::{json, table};
-use crate::context::say;
+use crate::lines::doubts::RowChecker;
 use crate::lines::{BadLine, Found, Lines, is_blank, looks_like_json, parse, parse_json, redis};
 
 /// The maximum size of a batch in bytes; a single line may exceed it.
@@ -17,9 +17,18 @@ const BATCHES: usize = 4;
 
 /// Starts the reader thread, which ends with the input or when the receiver is dropped.
 pub(super) fn start(input: impl Read + Send + 'static, parser: Parser) -> Receiver<Batch> {
+    spawn(input, parser, true)
+}
+
+/// The same without warnings, for a pass that only checks the input.
+pub(super) fn start_check(input: impl Read + Send + 'static, parser: Parser) -> Receiver<Batch> {
+    spawn(input, parser, false)
+}
+
+fn spawn(input: impl Read + Send + 'static, parser: Parser, warns: bool) -> Receiver<Batch> {
     let (sender, receiver) = sync_channel(BATCHES);
     thread::spawn(move || {
-        let sink = Sink::new(sender);
+        let sink = Sink::new(sender, warns);
         let input = Flushing { input, sink: &sink };
         let result = match parser {
             Parser::Lines { syntax, header } => read_lines(input, syntax, header, &sink),
@@ -37,15 +46,22 @@ fn read_lines(input: impl Read, syntax: Syntax, header: Option<bool>, sink: &Sin
     let mut expects_header = header == Some(true);
     let mut is_crlf = false;
     let mut warned = Vec::new();
+    let mut checker = RowChecker::default();
     for number in 1.. {
         let found = lines.next(&mut line)?;
         is_crlf |= number == 1 && line.ends_with(b"\r");
         line.pop_if(|last| is_crlf && *last == b'\r');
-        if syntax == Syntax::Tsv
+        if syntax != Syntax::Dump {
+            require_utf8(&line, number)?;
+        }
+        if syntax == Syntax::Guessed {
+            checker.check(number, &line, is_crlf).map_err(io::Error::other)?;
+        }
+        if syntax == Syntax::Guessed
             && let Some(warning) = warning(&line, number == 1 && header.is_none())
             && !warned.contains(&warning)
         {
-            say(&format!("warning: line {number} {warning}"));
+            sink.warn(&format!("line {number} {warning}"));
             warned.push(warning);
         }
         let content = match found {
@@ -61,11 +77,19 @@ fn read_lines(input: impl Read, syntax: Syntax, header: Option<bool>, sink: &Sin
     Ok(())
 }
 
-/// Returns a warning if a line is valid TSV, but will probably not be loaded as the operator intends.
+/// Ends the input at text in another encoding, whose other lines are doubtful too.
+pub(super) fn require_utf8(text: &[u8], line: u64) -> io::Result<()> {
+    str::from_utf8(text).map(drop).map_err(|_| {
+        io::Error::other(format!(
+            "line {line} is not valid UTF-8. Save the file as UTF-8, or convert it, as with `iconv -f WINDOWS-1252 -t \
+             UTF-8`. For key<TAB>value lines with binary fields, use --format dump"
+        ))
+    })
+}
+
+/// Returns a warning if a line is unusual, although a dump can have it.
 fn warning(line: &[u8], is_first: bool) -> Option<&'static str> {
-    if is_first && line.eq_ignore_ascii_case(b"key\tvalue") {
-        Some("looks like a header but is loaded as a record; --header skips it")
-    } else if !line.contains(&b'\t') && redis::is_command(line) {
+    if !line.contains(&b'\t') && redis::is_command(line) {
         Some("looks like a Redis command but is loaded as one key; `redis-cli` runs commands")
     } else if is_first
         && !line.contains(&b'\t')
@@ -73,12 +97,6 @@ fn warning(line: &[u8], is_first: bool) -> Option<&'static str> {
         && line.iter().any(|byte| b",;".contains(byte))
     {
         Some("has no tab and is loaded as one key; --format csv splits such lines")
-    } else if is_first && line.starts_with(b"\"") && line.ends_with(b"\"") {
-        Some("is loaded with its quotes; --delimiter tab removes CSV-style quoting")
-    } else if line.starts_with(b"\t") && !is_blank(line) && !looks_like_json(line.trim_ascii_start()) {
-        Some(EMPTY_KEY)
-    } else if is_first && !looks_like_json(line) && line.split(|byte| *byte == b'\t').count() > 2 {
-        Some("has several tabs, and all after the first belong to the value; --delimiter tab reads columns")
     } else if line.starts_with(b" ") && is_blank(line) {
         Some("has only spaces and is skipped; --format dump loads such lines as keys")
     } else if !looks_like_json(line) && looks_like_json(line.trim_ascii_start()) {

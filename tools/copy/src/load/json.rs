@@ -9,11 +9,10 @@ use haystack_elements::Typed;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::{Number, Value};
+use serde_json::Value;
 
 use super::batch::Sink;
 use super::consul::Scope;
-use crate::context::say;
 use crate::lines::{BadLine, LINE_LIMIT, Record, decode_base64, field, value_field};
 
 /// The layout of a JSON document.
@@ -36,7 +35,7 @@ struct Entry {
     key_b64: Option<String>,
     value: Option<String>,
     value_b64: Option<String>,
-    ttl_ms: Option<Number>,
+    ttl_ms: Option<Value>,
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
     #[serde(rename = "flags", default, deserialize_with = "is_present")]
@@ -73,7 +72,7 @@ impl Entry {
         } else {
             value_field(self.value.map(Into::into), self.value_b64.map(Into::into))
         };
-        Record::typed(&key, value?, self.typed)?.with_ttl(self.ttl_ms)
+        Record::typed(&key, value?, self.typed)?.with_json_ttl(self.ttl_ms)
     }
 }
 
@@ -178,8 +177,8 @@ impl Document<'_> {
             let first = self.position.scope.get_or_init(|| {
                 // Warn, because loading another namespace's export later could overwrite these keys.
                 if !scope.is_default() {
-                    say(&format!(
-                        "warning: the keys of {scope} are loaded under their plain names; --format consul-namespaces \
+                    self.sink.warn(&format!(
+                        "the keys of {scope} are loaded under their plain names; --format consul-namespaces \
                          keeps namespaces apart"
                     ));
                 }
@@ -229,8 +228,8 @@ impl<'de> Visitor<'de> for Document<'_> {
         let before = self.position.records.get();
         while let Some(entry) = array.next_element::<EtcdEntry>()? {
             if entry.has_lease() && !std::mem::replace(&mut has_warned, true) {
-                say(&format!(
-                    "warning: JSON record {} has an etcd lease, but the export lacks its time to live. Such keys are \
+                self.sink.warn(&format!(
+                    "JSON record {} has an etcd lease, but the export lacks its time to live. Such keys are \
                      loaded without expiry; set one with `haystackctl expire`",
                     self.position.records.get() + 1
                 ));
@@ -239,8 +238,8 @@ impl<'de> Visitor<'de> for Document<'_> {
             self.push(entry.record())?;
         }
         if !has_values && self.position.records.get() > before {
-            say(
-                "warning: all values of the etcd export are empty; if it was made with --keys-only, export it again",
+            self.sink.warn(
+                "all values of the etcd export are empty; if it was made with --keys-only, export it again",
             );
         }
         Ok(())

@@ -2,19 +2,16 @@
 
 use std::io::{self, Read};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use csv::{ByteRecord, Reader, ReaderBuilder};
 
-use super::batch::{Content, EMPTY_KEY, Sink};
-use crate::context::say;
+use super::batch::{Content, Sink};
+use super::input::require_utf8;
+use crate::lines::doubts::{COLUMN_NAMES, EMPTY_KEY, TITLE_ROWS_MAX};
 use crate::lines::{BadLine, LINE_LIMIT, Record};
 
 /// Delimiters that are detected in CSV.
 pub(super) const DELIMITERS: [u8; 3] = *b",;|";
-/// How many rows after the first are searched for a header, to detect files that start with a title.
-const TITLE_ROWS_MAX: usize = 8;
-/// Words that make a first row look like a header.
-const COLUMN_NAMES: [&str; 8] = ["key", "keys", "id", "name", "value", "values", "val", "description"];
 
 /// Where the keys and values of a CSV file are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +47,7 @@ fn named_columns(row: &ByteRecord) -> Option<(usize, usize)> {
 
 /// Whether the sample looks like CSV, meaning that at least three quarters of the rows have several fields.
 pub(super) fn resembles(sample: &[u8]) -> bool {
-    b",;".iter().any(|delimiter| {
+    DELIMITERS.iter().any(|delimiter| {
         let rows = rows(sample, *delimiter);
         let split = rows.iter().filter(|row| row.len() > 1).count();
         split > 0 && 4 * split >= 3 * rows.len()
@@ -94,8 +91,11 @@ pub(super) fn layout(sample: &[u8], delimiter: Option<u8>, header: Option<bool>)
     let has_digit = |row: &ByteRecord| row.get(1).is_some_and(|value| value.iter().any(u8::is_ascii_digit));
     let heads_numbers =
         rest.len() > 1 && width(first) == 2 && !has_digit(first) && rest.iter().all(has_digit);
-    if header.is_none() && (heads_numbers || COLUMN_NAMES.iter().any(|name| column(first, name).is_some())) {
-        return Err("the first CSV row is ambiguous: use --header to skip it as column names, or --no-header to load it".to_owned());
+    let is_title = width(first) == 1 && 2 * rest.iter().filter(|row| width(row) > 1).count() > rest.len();
+    if header.is_none()
+        && (heads_numbers || is_title || COLUMN_NAMES.iter().any(|name| column(first, name).is_some()))
+    {
+        return Err("the first CSV row is ambiguous: use --header to skip it as a title or as column names, or --no-header to load it".to_owned());
     }
     Ok(layout)
 }
@@ -103,10 +103,13 @@ pub(super) fn layout(sample: &[u8], delimiter: Option<u8>, header: Option<bool>)
 /// The delimiter that splits the most rows without breaking their quoting.
 fn detect_delimiter(sample: &[u8]) -> Result<u8, String> {
     let mut scores = DELIMITERS.map(|delimiter| {
-        let mut valid = Vec::new();
+        let mut score = 0;
         // Ignore a quoting error, and score the delimiter by the rows before the error.
-        drop(Strict::new(sample, delimiter).read_to_end(&mut valid));
-        (rows(&valid, delimiter).iter().filter(|row| row.len() > 1).count(), delimiter)
+        drop(each_row(sample, delimiter, |row, _, _| {
+            score += usize::from(row.len() > 1);
+            Ok(())
+        }));
+        (score, delimiter)
     });
     scores.sort_unstable();
     match scores {
@@ -122,25 +125,17 @@ fn detect_delimiter(sample: &[u8]) -> Result<u8, String> {
 
 /// Passes every row to `sink`.
 pub(super) fn read(input: impl Read, layout: Layout, sink: &Sink) -> io::Result<()> {
-    let mut reader = reader(Strict::new(input, layout.delimiter), layout.delimiter);
-    let mut row = ByteRecord::new();
     let mut expects_header = layout.has_header;
-    let mut has_warned = false;
-    while reader.read_byte_record(&mut row)? {
-        let content = if width(&row) == 0 {
-            Content::Blank
+    each_row(input, layout.delimiter, |row, line, end| {
+        require_utf8(row.as_slice(), line)?;
+        if width(row) == 0 {
+            sink.push(line, end, Content::Blank)
         } else if std::mem::take(&mut expects_header) {
-            continue;
+            Ok(())
         } else {
-            record(&row, layout).into()
-        };
-        if !has_warned && matches!(&content, Content::Record(record) if record.key.is_empty()) {
-            say(&format!("warning: line {} {EMPTY_KEY}", reader.get_ref().row_line));
-            has_warned = true;
+            sink.push(line, end, record(row, layout).into())
         }
-        sink.push(reader.get_ref().row_line, reader.position().byte(), content)?;
-    }
-    Ok(())
+    })
 }
 
 fn record(row: &ByteRecord, layout: Layout) -> Result<Record, BadLine> {
@@ -151,83 +146,71 @@ fn record(row: &ByteRecord, layout: Layout) -> Result<Record, BadLine> {
             row.len()
         )));
     }
-    if str::from_utf8(row.as_slice()).is_err() {
-        return Err(BadLine::Other(
-            "invalid UTF-8; save the CSV file as UTF-8, or convert it with `iconv`".to_owned(),
-        ));
+    if row[layout.key].is_empty() {
+        return Err(BadLine::Other(format!("it {EMPTY_KEY}")));
     }
     let ttl_ms = layout.ttl_ms.and_then(|column| row.get(column)).map(<[u8]>::trim_ascii);
     Record::new(Bytes::copy_from_slice(&row[layout.key]), Bytes::copy_from_slice(&row[layout.value]))?
-        .with_ttl(ttl_ms.filter(|text| !text.is_empty()).map(String::from_utf8_lossy))
+        .with_ttl(ttl_ms.filter(|text| !text.is_empty()).map(String::from_utf8_lossy).as_deref())
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
-    FieldStart,
-    Unquoted,
-    Quoted,
-    AfterQuote,
-}
-
-/// Rejects unbalanced quotes and oversized rows. The csv crate accepts both, so a stray quote would merge the following
-/// rows into one value. Each read ends at the end of a row, which keeps `row_line` in step with the parser.
-struct Strict<R> {
-    bytes: io::Bytes<io::BufReader<R>>,
+/// Passes every row to `take`, with the line on which it starts and the offset at which it ends.
+fn each_row(
+    input: impl Read,
     delimiter: u8,
-    state: State,
-    line: u64,
-    /// The line on which the latest row starts.
-    row_line: u64,
-    row_bytes: usize,
-}
-
-impl<R: Read> Strict<R> {
-    fn new(input: R, delimiter: u8) -> Self {
-        let bytes = io::BufReader::new(input).bytes();
-        Self { bytes, delimiter, state: State::FieldStart, line: 1, row_line: 1, row_bytes: 0 }
-    }
-
-    fn error(&self, problem: &str) -> io::Error {
-        io::Error::other(format!("invalid CSV row at line {}: {problem}", self.row_line))
-    }
-}
-
-impl<R: Read> Read for Strict<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        for (count, slot) in buffer.iter_mut().enumerate() {
-            let byte = match self.bytes.next().transpose()? {
-                None if self.state == State::Quoted => return Err(self.error("the input ends inside quotes")),
-                None => return Ok(count),
-                Some(byte) => byte,
-            };
-            *slot = byte;
-            if self.row_bytes == 0 {
-                self.row_line = self.line;
-            }
-            self.line += u64::from(byte == b'\n');
-            self.row_bytes += 1;
-            if self.row_bytes > LINE_LIMIT {
-                return Err(
-                    self.error(&format!("it exceeds {LINE_LIMIT} bytes; check for an unclosed quote"))
-                );
-            }
-            self.state = match (self.state, byte) {
-                (State::Quoted, b'"') => State::AfterQuote,
-                (State::Quoted, _) | (State::FieldStart | State::AfterQuote, b'"') => State::Quoted,
-                (_, b'\r' | b'\n') => {
-                    self.state = State::FieldStart;
-                    self.row_bytes = 0;
-                    return Ok(count + 1);
-                }
-                _ if byte == self.delimiter => State::FieldStart,
-                (State::AfterQuote, _) => {
-                    return Err(
-                        self.error("text follows a closing quote; write a quote inside a field as \"\"")
-                    );
-                }
-                _ => State::Unquoted,
-            };
+    mut take: impl FnMut(&ByteRecord, u64, u64) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut reader = reader(Recording { input, text: BytesMut::new() }, delimiter);
+    let mut row = ByteRecord::new();
+    let mut start = reader.position().clone();
+    while reader.read_byte_record(&mut row)? {
+        let end = reader.position().clone();
+        let text = reader.get_mut().text.split_to((end.byte() - start.byte()) as usize);
+        // The text begins with the line endings that the parser has skipped.
+        let (skipped, text) = text.split_at(text.iter().take_while(|byte| b"\r\n".contains(byte)).count());
+        let line = start.line() + skipped.iter().filter(|byte| **byte == b'\n').count() as u64;
+        if text.contains(&b'"') && !is_spelling_of(text, &row) {
+            return Err(io::Error::other(format!(
+                "invalid CSV row at line {line}: a closing quote is missing, or text follows it; write a quote inside a \
+                 field as \"\""
+            )));
         }
-        Ok(buffer.len())
+        take(&row, line, end.byte())?;
+        start = end;
+    }
+    Ok(())
+}
+
+/// Whether `text` has the row's fields, each either as it is or properly quoted. The csv crate accepts any quoting, so a
+/// stray quote would vanish, or merge the following rows into one value.
+fn is_spelling_of(text: &[u8], row: &ByteRecord) -> bool {
+    let rest = row.iter().try_fold(text, |text, field| {
+        let rest = if text.starts_with(b"\"") {
+            let escaped = Vec::from_iter(field.split(|byte| *byte == b'"')).join(&b"\"\""[..]);
+            text[1..].strip_prefix(&escaped[..])?.strip_prefix(b"\"")?
+        } else {
+            text.strip_prefix(field)?
+        };
+        Some(rest.get(1..).unwrap_or_default())
+    });
+    rest.is_some()
+}
+
+/// Keeps the input that no finished row accounts for.
+struct Recording<R> {
+    input: R,
+    text: BytesMut,
+}
+
+impl<R: Read> Read for Recording<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.text.len() > LINE_LIMIT {
+            return Err(io::Error::other(format!(
+                "a CSV row exceeds {LINE_LIMIT} bytes; check for an unclosed quote"
+            )));
+        }
+        let count = self.input.read(buffer)?;
+        self.text.extend_from_slice(&buffer[..count]);
+        Ok(count)
     }
 }

@@ -59,17 +59,22 @@ fn a_restore_keeps_the_time_to_live_and_completes_although_keys_expire_meanwhile
 }
 
 #[test]
-fn load_refuses_commands_and_warns_of_input_that_probably_lacks_its_data() {
+fn load_refuses_what_it_would_misread_and_warns_of_input_that_probably_lacks_its_data() {
     let cluster = cluster();
-    assert!(run(&cluster, "load -", "SELECT 0\nset a 1\n", 2).1.contains("redis-cli"));
-    assert_eq!(ok(&cluster, "list"), "");
-    for (line, input, warning) in [
-        ("load -", "", "no records"),
+    for (line, input, cause) in [
+        ("load -", "SELECT 0\nset a 1\n", "redis-cli"),
         ("load -", "a\t1\n\t2\n", "line 2 has an empty key"),
-        ("load - --format csv", "key,value\n,1\n,2\n", "line 2 has an empty key"),
-        ("load -", "a\t1\tnote\n", "several tabs"),
-        ("load -", "a\t1\nSET b 2\n", "line 2 looks like a Redis command"),
+        ("load - --format csv", "key,value\n,1\n,2\n", "has an empty key"),
+        ("load -", "a\t1\tnote\n", "more than two columns"),
+        ("load -", "a\t1\nb\t\"x\ny\"\n", "line break"),
     ] {
+        let (_, said) = run(&cluster, line, input, 2);
+        assert!(said.contains(cause), "{said}");
+    }
+    assert_eq!(ok(&cluster, "list"), "");
+    for (line, input, warning) in
+        [("load -", "", "no records"), ("load -", "a\t1\nSET b 2\n", "line 2 looks like a Redis command")]
+    {
         let (_, said) = run(&cluster, line, input, 0);
         assert!(said.contains(warning), "{said}");
     }

@@ -1,11 +1,11 @@
 //! The JSON form of a transaction: see `docs/reference/cli.md`.
 
-use std::io::{Cursor, Read};
+use std::io::Read;
 
 use bytes::Bytes;
-use haystack_copy::lines::{BYTE_ORDER_MARK, BadLine, LINE_LIMIT, field};
+use haystack_copy::lines::{BadLine, LINE_LIMIT, field};
 use haystack_input::near::did_you_mean;
-use haystack_input::text::{ByteOrder, Utf16Reader};
+use haystack_input::text;
 use haystack_wire::message::data::{Action, Condition, Expiry, Op, TTL_MAX_MS, Test, Transaction};
 use serde::{Deserialize, Deserializer};
 
@@ -83,15 +83,8 @@ pub(super) fn read(input: impl Read) -> Result<Transaction, String> {
     if bytes.len() > INPUT_BYTES_MAX {
         return Err(format!("it exceeds {INPUT_BYTES_MAX} bytes; split the transaction"));
     }
-    if let Some(order) = ByteOrder::of_utf16(&bytes) {
-        let mut decoder = Utf16Reader::new(Cursor::new(std::mem::take(&mut bytes)), order);
-        decoder.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-    }
-    let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes);
-    let text = str::from_utf8(bytes).map_err(|error| {
-        let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-        format!("line {line} is not valid UTF-8; save it as UTF-8, and use `value_b64` for binary data")
-    })?;
+    let text =
+        &text::decode(&bytes).map_err(|problem| format!("{problem}, and use `value_b64` for binary data"))?;
     match text.trim_start().chars().next() {
         None => return Err("it is empty".to_owned()),
         Some('{') => {}
