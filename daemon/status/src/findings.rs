@@ -70,6 +70,7 @@ const fn is_warning(concern: Concern) -> bool {
             | Concern::IgnoredMemoryLimit
             | Concern::IgnoredCaches
             | Concern::MemoryLimit
+            | Concern::MemoryMode
     )
 }
 
@@ -175,6 +176,11 @@ fn describe(view: &View, Finding { concern, amount }: Finding) -> String {
              or give it more memory or a higher `memory_ceiling`",
             about(amount)
         ),
+        Concern::MemoryMode => {
+            "is in memory mode although its config does not say so, and loses its data at each restart. Set `durable = true` \
+             and restart one node at a time, or set `durable = false` and reload it"
+                .to_owned()
+        }
         Concern::Keys => {
             "accepts other cluster keys than its peers, so the next restart or step of a rotation can cut it off. Give all \
              nodes the same keys in `key_file`, and reload them"

@@ -125,13 +125,14 @@ concerns! {
     34 => ConnectionFiles "connection_files",
     /// It has lately refused Redis connections beyond this number, for lack of memory.
     35 => ConnectionMemory "connection_memory",
+    /// It is in memory mode because of its state directory, and its config does not ask for that.
+    36 => MemoryMode "memory_mode",
 }
 
 impl Concern {
-    /// Whether a [`Checkup`] may have this concern at `level`. A daemon drops a whole checkup with one that it does not know.
+    /// Whether a daemon that supports `level` knows this concern. It drops a whole [`Checkup`] with one that it does not.
     pub const fn is_known_at(self, level: Level) -> bool {
-        !matches!(self, Self::ConnectionLimit | Self::ConnectionFiles | Self::ConnectionMemory)
-            || level.has(Feature::ConnectionConcerns)
+        !matches!(self, Self::MemoryMode) || level.has(Feature::MemoryModeConcern)
     }
 }
 

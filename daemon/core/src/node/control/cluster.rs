@@ -192,7 +192,7 @@ impl Cluster {
             self.send_inquiries(cx);
         }
         self.membership.handle_timeout(cx);
-        self.checkups.handle_timeout(cx, &self.membership);
+        self.checkups.handle_timeout(cx, &self.membership, &self.profiles);
         if self.gateways.is_due(cx.now) {
             self.review_gateways(cx);
         }

@@ -15,6 +15,7 @@
 //! | `reload_failed`, `restart_pending` | The latest reload has failed, or has found changes that need a restart |
 //! | `ignored_users`, `ignored_keys`, `ignored_memory_limit`, `ignored_caches` | The shared configuration overrides an edit of the host's files |
 //! | `memory_limit` | The cluster's limit does not fit into this daemon's memory |
+//! | `memory_mode` | The config omits `durable`, and the state directory keeps the node in memory mode |
 
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ use haystack_wire::sorted::SortedMap;
 use slog::{Logger, info, warn};
 
 use super::membership::Membership;
+use super::profiles::Profiles;
 use crate::config::Config;
 use crate::membership::health::{Health, Neighbor};
 use crate::membership::terms;
@@ -99,7 +101,12 @@ impl Checkups {
         self.peers.insert(from, (now, checkup));
     }
 
-    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>, membership: &Membership) {
+    pub(super) fn handle_timeout(
+        &mut self,
+        cx: &mut Context<'_>,
+        membership: &Membership,
+        profiles: &Profiles,
+    ) {
         let now = cx.now;
         if self.health.poll_timeout().is_none_or(|at| at > now) {
             return;
@@ -117,7 +124,6 @@ impl Checkups {
         if has_checkup {
             self.examine(cx);
         }
-        let level = cx.worker.mode().level;
         let understands =
             |(link, _): &(_, NodeId)| cx.transport.endpoint().has_feature(*link, Features::HEALTH);
         for (link, node) in cx.transport.peers().filter(understands).collect::<Vec<_>>() {
@@ -135,7 +141,7 @@ impl Checkups {
                         .findings
                         .iter()
                         .copied()
-                        .filter(|it| it.concern.is_known_at(level))
+                        .filter(|it| it.concern.is_known_at(profiles.supported_by(node)))
                         .collect(),
                     terms: self.terms.clone(),
                 }));
