@@ -218,7 +218,7 @@ pub(crate) struct Dev {
     /// Number of nodes, 1 to 16 [default: 3]
     #[structopt(long, value_name = "COUNT")]
     pub(crate) nodes: Option<u16>,
-    /// Number of partitions, or `auto` to start with one and split it when that helps [default: 8]
+    /// Number of partitions, or `auto` to start with one and split it when that helps [default: auto]
     #[structopt(long, value_name = "COUNT")]
     pub(crate) partitions: Option<Partitions>,
     /// Replicas per partition [default: 3, or the number of nodes if lower]

@@ -72,6 +72,8 @@ pub(crate) struct Resolved {
     pub(crate) resp: Option<resp::Resp>,
     /// Whether the node stores its data in `state_dir`.
     pub(crate) durable: bool,
+    /// Whether the node is in memory mode only because `state_dir` is that of a node in memory mode.
+    pub(crate) inherits_memory_mode: bool,
     pub(crate) state_dir: PathBuf,
     pub(crate) once: Once,
     pub(crate) levels: Levels,
@@ -80,7 +82,7 @@ pub(crate) struct Resolved {
     pub(crate) pending: Problems,
     /// The initial members that do not resolve, if the node is in no cluster yet. It can start without them.
     pub(crate) absent: Problems,
-    /// Unknown variables.
+    /// Settings that are ignored, or probably unintended.
     pub(crate) warnings: Vec<String>,
 }
 

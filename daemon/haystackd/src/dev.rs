@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use haystack_input::memory::{auto_limit, most_limit};
 use haystack_wire::Instant;
 use haystack_wire::address::DEFAULT_PORT;
 use mio::{Events, Interest, Poll, Token};
@@ -18,9 +19,9 @@ use signal_hook_mio::v1_0::Signals;
 
 use crate::cli::Dev;
 use crate::clock::Clock;
-use crate::config::{self, Ceiling, Redelivery, Settings, Size, memory};
+use crate::config::{self, Ceiling, Partitions, Redelivery, Settings, Size, memory};
 use crate::error::Failure;
-use crate::footprint::share_of_memory;
+use crate::footprint::{is_confined, share_of_memory};
 use crate::outlook::Replicas;
 use crate::report::print;
 use layout::{Home, Layout, NODES_LIMIT};
@@ -129,10 +130,13 @@ impl Cluster {
             true => format!("Data is kept in {}.", self.home.path().display()),
             false => "Data is kept in memory and discarded on exit.".to_owned(),
         };
+        let partitions = match self.layout.partitions {
+            Partitions::Auto => String::new(),
+            Partitions::Count(count) => format!(" with {count} partitions"),
+        };
         print(format_args!(
-            "starting {count} daemon{} with {} partitions. {ends}",
-            if count == 1 { "" } else { "s" },
-            self.layout.partitions
+            "starting {count} daemon{}{partitions}. {ends}",
+            if count == 1 { "" } else { "s" }
         ));
         for position in 0..count {
             let member = self.start_one(position)?;
@@ -145,12 +149,13 @@ impl Cluster {
     fn settings(&self, position: usize) -> Settings {
         let Self { options, layout, addrs, ports, home, .. } = self;
         let name = format!("n{}", position + 1);
-        let redelivery = if options.resp_redeliver { Redelivery::Unconfirmed } else { Redelivery::Unread };
         let available = share_of_memory(1);
         let daemons = addrs.len().max(1) as u64;
-        let limit =
-            options.memory_limit.map_or(memory::default_limit(available / daemons), |Size(bytes)| bytes);
-        let ceiling = memory::default_ceiling(available, daemons, limit);
+        let share = memory::default_memory(available / daemons, is_confined());
+        // The limits for half and for most of a daemon's memory go with the same ceiling.
+        let (limit, half) =
+            options.memory_limit.map_or((most_limit(share), auto_limit(share)), |Size(bytes)| (bytes, bytes));
+        let ceiling = memory::default_ceiling(available, daemons, half);
         Settings {
             name: Some(name.clone()),
             listen: Some(addrs[position].to_string()),
@@ -163,14 +168,14 @@ impl Cluster {
             value_limit: options.value_limit,
             resp_users: options.resp_users.clone(),
             key_file: options.key_file.clone(),
-            durable: home.is_kept().then_some(true),
+            durable: Some(home.is_kept()),
             state_dir: Some(home.path().join(name)),
             read_lease: options.read_lease,
             busy_poll: options.busy_poll,
             log_level: Some(options.log_level.clone()),
             log_format: Some(options.log_format.clone()),
             resp: ports.standalone.get(position).map(SocketAddr::to_string),
-            resp_redeliver: Some(redelivery),
+            resp_redeliver: options.resp_redeliver.then_some(Redelivery::Unconfirmed),
             resp_cluster: ports.cluster.get(position).map(SocketAddr::to_string),
             metrics: ports.metrics.get(position).map(SocketAddr::to_string),
             ..Settings::default()

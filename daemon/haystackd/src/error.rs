@@ -135,7 +135,7 @@ pub(crate) enum Failure {
     },
     /// A node in memory mode was given a durable node's state directory.
     #[error(
-        "{data} holds a durable node's data, but `durable` is not set. Set `durable = true`. To convert this node to \
+        "{data} holds a durable node's data, but `durable` is false. Set `durable = true`. To convert this node to \
          memory mode instead, make sure that `haystackctl status` shows a majority without it, move {data} away, and \
          start again", data = .dir.join(DATA).display()
     )]

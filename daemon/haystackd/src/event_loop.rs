@@ -161,6 +161,8 @@ pub(crate) struct Parts {
     pub(crate) redis: Option<RedisPort>,
     /// Whether this node is the cluster's only initial member.
     pub(crate) alone: bool,
+    /// See [`Resolved::inherits_memory_mode`](crate::config::Resolved::inherits_memory_mode).
+    pub(crate) inherits_memory_mode: bool,
     /// The time limit for moving replicas away before a stop. `None` unless `leave_on_stop` is set.
     pub(crate) leave_within: Option<Duration>,
     /// The configuration that SIGHUP reloads.

@@ -21,9 +21,11 @@ fn host() -> Host {
         owns: |ip| ip == IpAddr::from([10, 0, 0, 1]),
         source_for: |_| Some([10, 0, 0, 1].into()),
         memory: |daemons| (16 << 30) / daemons,
+        is_confined: || false,
         cores: || 6,
         name: || "thishost".to_owned(),
         members: |_| None,
+        is_in_memory_mode: |_| false,
     }
 }
 

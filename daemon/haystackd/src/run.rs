@@ -174,6 +174,7 @@ fn serve(
         metrics: resolved.metrics.map(|addr| (addr, access)),
         redis,
         alone,
+        inherits_memory_mode: resolved.inherits_memory_mode,
         leave_within: resolved.leave_within,
         source,
         shown,

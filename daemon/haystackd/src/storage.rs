@@ -7,4 +7,4 @@ pub(crate) mod offline;
 mod start;
 
 pub(crate) use lanes::{Lanes, Runner};
-pub(crate) use start::{is_volatile, open, refuse_durable_data};
+pub(crate) use start::{is_in_memory_mode, is_volatile, open, refuse_durable_data};

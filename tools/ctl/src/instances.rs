@@ -67,11 +67,26 @@ impl Config {
         toml::from_str(&presets::without_overridden(text)).map_err(|error| error.message().to_owned())
     }
 
-    pub(crate) fn is_durable(&self) -> bool {
-        match &self.durable {
-            Some(toml::Value::String(text)) => haystack_input::units::boolean(text) == Ok(true),
-            value => matches!(value, Some(toml::Value::Boolean(true) | toml::Value::Integer(1))),
-        }
+    /// The value of `durable`, if it is set.
+    pub(crate) fn durable(&self) -> Option<bool> {
+        self.durable.as_ref().map(|value| match value {
+            toml::Value::String(text) => haystack_input::units::boolean(text) == Ok(true),
+            value => matches!(value, toml::Value::Boolean(true) | toml::Value::Integer(1)),
+        })
+    }
+
+    /// Whether the latest daemon with this config in `dir` was durable, if one has run.
+    pub(crate) fn was_durable(&self, dir: &Path) -> Option<bool> {
+        state_dir::node(&self.state_dir(dir)).map(|(_, node)| node.is_durable())
+    }
+
+    /// Whether the daemon with this config in `dir` is durable at its next start.
+    pub(crate) fn is_durable(&self, dir: &Path) -> bool {
+        self.durable().or_else(|| self.was_durable(dir)).unwrap_or(true)
+    }
+
+    fn state_dir(&self, dir: &Path) -> PathBuf {
+        dir.join(self.state_dir.as_deref().unwrap_or(Path::new(DEFAULT_STATE_DIR)))
     }
 
     /// The memory limit of a daemon that may use `available` bytes. `None` if the config sets neither it nor the ceiling.
@@ -80,12 +95,12 @@ impl Config {
             toml::Value::Integer(bytes) => u64::try_from(*bytes).ok(),
             value => haystack_input::units::size(value.as_str()?).ok(),
         };
-        let is_most = self.memory_share.as_ref().and_then(toml::Value::as_str) == Some("most");
+        let is_half = self.memory_share.as_ref().and_then(toml::Value::as_str) == Some("half");
         let ceiling = self.memory_ceiling.as_ref().map(|value| size(value).unwrap_or(available));
         self.memory_limit
             .as_ref()
             .and_then(size)
-            .or_else(|| ceiling.map(if is_most { most_limit } else { auto_limit }))
+            .or_else(|| ceiling.map(if is_half { auto_limit } else { most_limit }))
     }
 
     /// The addresses of the members that it names.
@@ -194,8 +209,7 @@ pub(crate) fn configs(dir: &Path) -> Vec<Config> {
 
 /// The state directories of the daemons in `dir`.
 pub(crate) fn state_dirs(dir: &Path) -> Vec<PathBuf> {
-    let of = |config: Config| dir.join(config.state_dir.unwrap_or_else(|| DEFAULT_STATE_DIR.into()));
-    configs(dir).into_iter().map(of).collect()
+    configs(dir).iter().map(|config| config.state_dir(dir)).collect()
 }
 
 /// The text for the [`CLUSTER_KEY`] in `dir`, if `key rotate` has replaced its keys.

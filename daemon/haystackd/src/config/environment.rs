@@ -20,8 +20,6 @@ const OTHER_USES: [&str; 4] = ["connect", "dumpable", "mutation", "test_timing"]
 pub(crate) struct Environment {
     /// Those that are not empty, by their names in the spelling of config keys.
     values: BTreeMap<String, OsString>,
-    /// Compose passes an undefined `${NAME}` as an empty value, which unsets the image's default.
-    is_durable_empty: bool,
 }
 
 impl Environment {
@@ -35,9 +33,8 @@ impl Environment {
             Some((key, value))
         };
         let mut values: BTreeMap<_, _> = variables.into_iter().filter_map(own).collect();
-        let is_durable_empty = values.get("durable").is_some_and(|value| value.is_empty());
         values.retain(|_, value| !value.is_empty());
-        Self { values, is_durable_empty }
+        Self { values }
     }
 
     /// Whether the variables are the daemon's main configuration, rather than additions to a file or to flags.
@@ -61,10 +58,6 @@ impl Environment {
                 Some(key) => settings = places.variable(key, parse(key, value)).over(settings),
                 None => self.unknown(key, value, places),
             }
-        }
-        if self.is_durable_empty && settings.durable.is_none() {
-            let problem = "is empty, so data is kept in memory only: set it to `true` or `false`";
-            places.warnings.push(format!("{} {problem}", variable("durable")));
         }
         if self.password().is_some_and(|password| matches!(password, [b'"', .., b'"'] | [b'\'', .., b'\''])) {
             places

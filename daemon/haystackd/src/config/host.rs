@@ -6,7 +6,7 @@ use std::path::Path;
 
 use haystack_input::routes::{is_local, source_for};
 
-use crate::{footprint, identity_file};
+use crate::{footprint, identity_file, storage};
 
 /// Queries about the host, which tests replace.
 pub(crate) struct Host {
@@ -18,12 +18,16 @@ pub(crate) struct Host {
     pub(crate) source_for: fn(SocketAddr) -> Option<IpAddr>,
     /// Bytes of memory that each of this many daemons may use.
     pub(crate) memory: fn(u64) -> u64,
+    /// Whether a container or a cgroup limits that memory to less than the host's.
+    pub(crate) is_confined: fn() -> bool,
     /// The number of cores that the process may use, within its affinity and the quota of its cgroup.
     pub(crate) cores: fn() -> u64,
     /// The host's name.
     pub(crate) name: fn() -> String,
     /// The members that the daemon with this state directory remembers, if it belongs to a cluster already.
     pub(crate) members: fn(&Path) -> Option<Vec<SocketAddr>>,
+    /// Whether this state directory is that of a node in memory mode.
+    pub(crate) is_in_memory_mode: fn(&Path) -> bool,
 }
 
 impl Host {
@@ -33,9 +37,11 @@ impl Host {
             owns: is_local,
             source_for,
             memory: footprint::share_of_memory,
+            is_confined: footprint::is_confined,
             cores: || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
             name: || rustix::system::uname().nodename().to_string_lossy().into_owned(),
             members: identity_file::members,
+            is_in_memory_mode: storage::is_in_memory_mode,
         }
     }
 

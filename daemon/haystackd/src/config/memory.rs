@@ -10,17 +10,17 @@ use super::values::MemoryShare;
 use super::{Ceiling, Settings, Size};
 
 const MIB: u64 = 1 << 20;
-/// The largest limit of a config without either setting, whose host may run other services.
-const DEFAULT_LIMIT_MAX: u64 = 4 << 30;
+/// The most memory that a daemon takes by default, unless it is confined. Its host may run other services.
+const UNCONFINED_MAX: u64 = ceiling_for(4 << 30);
 /// The minimum `memory_ceiling`: the program, the guarantees and a little data.
 pub(crate) const CEILING_MIN: u64 = 64 * MIB;
 /// A small `memory_limit` lowers the default ceiling to no less than 1 GiB, and sharing a host to no less than 256 MiB.
 const DEFAULT_CEILING_MIN: u64 = 1 << 30;
 const SHARED_CEILING_MIN: u64 = 256 * MIB;
 
-/// The `memory_limit` of a daemon that has this much memory, if its config says nothing about memory.
-pub(crate) fn default_limit(memory: u64) -> u64 {
-    auto_limit(memory).min(DEFAULT_LIMIT_MAX)
+/// How much a daemon takes of its `share` of the available memory, if its config says nothing about memory.
+pub(crate) fn default_memory(share: u64, is_confined: bool) -> u64 {
+    if is_confined { share } else { share.min(UNCONFINED_MAX) }
 }
 
 /// The default ceiling of each of the `daemons` that share the `available` bytes. A small `limit` suggests that other
@@ -62,11 +62,11 @@ impl Check<'_> {
         let (ceiling, half) = match settings.memory_ceiling {
             Some(Ceiling::Bytes(Size(bytes))) => (Some(bytes), auto_limit(bytes)),
             Some(Ceiling::Auto) => (None, auto_limit(share)),
-            None => (None, default_limit(share)),
+            None => (None, auto_limit(default_memory(share, (self.host.is_confined)()))),
         };
         let derived = match settings.memory_share {
-            Some(MemoryShare::Most) => most_limit(ceiling_for(half)),
-            Some(MemoryShare::Half) | None => half,
+            Some(MemoryShare::Most) | None => most_limit(ceiling_for(half)),
+            Some(MemoryShare::Half) => half,
         };
         let limit = settings.memory_limit.map_or(derived, |Size(bytes)| bytes);
         self.range("memory_limit", limit, MEMORY_LIMIT_MIN, u64::MAX, |n| Size(n).to_string());

@@ -34,6 +34,8 @@ const LEAVE_WITHIN_MAX: u64 = 60 * 60;
 const REPAIR_AFTER_MAX: u64 = 24 * 60 * 60;
 /// Longest `busy_poll`, in microseconds. For longer waits, the wake-up latency that polling saves is negligible.
 const BUSY_POLL_MAX: u64 = 1_000;
+const INHERITED_MEMORY_MODE: &str = "`durable` is not set, and the state directory is that of a node in memory mode, so data \
+     is kept in memory only. Set `durable = true` and restart one node at a time, or set `durable = false`";
 
 /// Checks and completes the settings. `password` is that of the Redis user `default`, from the environment.
 pub(crate) fn resolve_on(
@@ -59,7 +61,7 @@ pub(crate) fn resolve_on(
     let instance = settings.instance.as_deref().and_then(|text| check.instance(text));
     let daemons = instance.map_or(1, |(_, count)| count);
     let ceilings = check.memory(&settings, daemons, &mut node);
-    if let (Some(resp), Some(Threads::Auto)) = (&mut resp, settings.resp_threads) {
+    if let (Some(resp), None | Some(Threads::Auto)) = (&mut resp, settings.resp_threads) {
         resp.threads = auto_threads((host.cores)() / daemons, node.memory.ceiling());
     }
     let host_label = settings.host.or_else(|| instance.map(|_| (host.name)())).unwrap_or_default();
@@ -94,9 +96,8 @@ pub(crate) fn resolve_on(
     check.range("leave_within", millis(within), 1000, LEAVE_WITHIN_MAX * 1000, format_millis);
     let leave_within = settings.leave_on_stop.unwrap_or_default().then_some(within);
     node.keys = keys.unwrap_or_else(KeyRing::empty);
-    if settings.partitions == Some(Partitions::Auto) {
-        node.partitions = AUTO_PARTITIONS;
-    } else if let Some(Partitions::Count(partitions)) = settings.partitions {
+    node.partitions = AUTO_PARTITIONS;
+    if let Some(Partitions::Count(partitions)) = settings.partitions {
         check.range("partitions", u64::from(partitions), 1, GROUPS_LIMIT as u64, |n| n.to_string());
         node.partitions = partitions;
     }
@@ -105,6 +106,11 @@ pub(crate) fn resolve_on(
         node.value_limit = usize::try_from(limit).unwrap_or(usize::MAX);
     }
     let mut warnings = places.warnings.clone();
+    // Converting a node discards its replicas, and must be done one node at a time. So only the operator starts that.
+    let inherits_memory_mode = settings.durable.is_none() && (host.is_in_memory_mode)(&state_dir);
+    if inherits_memory_mode {
+        warnings.push(INHERITED_MEMORY_MODE.to_owned());
+    }
     match Result::from_iter(settings.caches.into_iter().map(WrittenRule::checked)).map(CacheRules::new) {
         Ok(Ok(rules)) => node.caches = rules,
         Ok(Err(problem)) => check.wrong("caches", problem),
@@ -141,7 +147,8 @@ pub(crate) fn resolve_on(
         busy_poll,
         metrics,
         resp,
-        durable: settings.durable.unwrap_or_default(),
+        durable: settings.durable.unwrap_or(!inherits_memory_mode),
+        inherits_memory_mode,
         state_dir,
         once: Once {
             fork: settings.storage_fork,

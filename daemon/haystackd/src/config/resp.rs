@@ -197,7 +197,7 @@ impl Check<'_> {
             script_timeout: Duration::from_millis(script_millis),
             threads: threads as usize,
             max_connections,
-            redelivery: settings.resp_redeliver.unwrap_or(Redelivery::Off),
+            redelivery: settings.resp_redeliver.unwrap_or(Redelivery::Unread),
             guards_resends: settings.resp_resend_guard.unwrap_or(true),
             users: self.users(users, password_file, password),
             tls: self.tls(cert, key),

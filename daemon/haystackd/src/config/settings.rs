@@ -103,14 +103,15 @@ settings! {
     #[serde(deserialize_with = "values::de_seconds")]
     leave_within: Option<Duration>,
     /// Number of partitions at bootstrap, or `auto` to start with one and split it when that helps. It must be
-    /// identical on all initial members. `haystackctl init` writes `auto` [default: 64]
+    /// identical on all initial members [default: auto]
     #[structopt(long, value_name = "COUNT")]
     partitions: Option<Partitions>,
     /// Cluster key file, created by `haystackctl key new`. A reload reads it again
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     key_file: Option<PathBuf>,
     /// Sync writes to `state_dir` before acknowledging them, so that they survive a restart of all nodes: true or false.
-    /// `haystackctl init` writes true. To convert a running cluster, restart one node at a time [default: false]
+    /// To convert a running cluster, restart one node at a time [default: true, unless `state_dir` is that of a node in
+    /// memory mode]
     #[structopt(long, value_name = "BOOL", parse(try_from_str = units::boolean))]
     #[serde(deserialize_with = "values::de_boolean")]
     durable: Option<bool>,
@@ -138,11 +139,12 @@ settings! {
     memory_limit: Option<Size>,
     /// Memory for the whole daemon, with its buffers, logs and scripts. `auto` is the RAM or cgroup limit, but at most
     /// twice `memory_limit` plus 32MiB, or 1GiB if that is more. A reload applies a higher ceiling, but a lower one needs
-    /// a restart. `haystackctl init` writes `auto` [default: as `auto`, but at most 8224MiB unless `memory_limit` is set]
+    /// a restart. `haystackctl init` writes `auto` [default: as `auto`, but at most 8224MiB if neither a
+    /// cgroup limit nor `memory_limit` is set]
     #[structopt(long, value_name = "SIZE")]
     memory_ceiling: Option<Ceiling>,
     /// How much of the daemon's memory holds data unless `memory_limit` is set: `half`, or `most`, which is half of the
-    /// first 1GiB and 70 % of the rest. A reload applies a change. `haystackctl init` writes `most` [default: half]
+    /// first 1GiB and 70 % of the rest. A reload applies a change [default: most]
     #[structopt(long, value_name = "half|most")]
     memory_share: Option<MemoryShare>,
     /// The first cache rules of a cluster, such as `1`, `2=volatile-lru` or `0:cache:`. Their keys are evicted when memory is
@@ -222,7 +224,7 @@ settings! {
     #[serde(deserialize_with = "values::de_millis")]
     resp_script_timeout: Option<u32>,
     /// Threads that serve Redis clients, 1 to 32, or `auto` for one per two cores, up to four, and at most one for each
-    /// 256MiB of the memory ceiling. `haystackctl init` and the image set `auto` [default: 1]
+    /// 256MiB of the memory ceiling [default: auto]
     #[structopt(long, value_name = "COUNT")]
     resp_threads: Option<Threads>,
     /// Most connections on all Redis ports together, up to 1000000. The limit is lower if open files or memory do not
@@ -231,8 +233,8 @@ settings! {
     #[serde(deserialize_with = "values::de_count")]
     resp_max_connections: Option<u32>,
     /// Requeue the element of a blocking pop if its client or daemon fails. Jobs may then run twice. With `unread`, a
-    /// further command or a clean close consumes the element; with `true`, only a command does. `haystackctl init` writes
-    /// `unread` [default: false]
+    /// further command or a clean close consumes the element; with `true`, only a command does; `false` requeues nothing
+    /// [default: unread]
     #[structopt(long, value_name = "MODE")]
     resp_redeliver: Option<Redelivery>,
     /// Answer UNCERTAIN if a client sends the same writes again within seconds of giving up on them: true or false

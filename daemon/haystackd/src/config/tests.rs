@@ -31,9 +31,11 @@ fn host() -> Host {
         owns: |ip| ip == IpAddr::from([10, 0, 0, 2]) || ip.is_loopback(),
         source_for: |peer| Some(if peer.ip().is_loopback() { [127, 0, 0, 1] } else { [10, 0, 0, 2] }.into()),
         memory: |daemons| (16 << 30) / daemons,
+        is_confined: || false,
         cores: || 6,
         name: || "thishost".to_owned(),
         members: |state_dir| state_dir.ends_with("member").then(Vec::new),
+        is_in_memory_mode: |state_dir| state_dir.ends_with("memory"),
     }
 }
 
@@ -85,7 +87,7 @@ fn the_connection_limit_has_a_range_and_needs_no_restart() {
 #[test]
 fn automatic_threads_follow_the_cores_and_the_memory_of_one_daemon() {
     let threads = |cores: fn() -> u64, more: &str| {
-        let text = format!("founders = ['127.0.0.1']\nresp = '127.0.0.1'\nresp_threads = 'auto'\n{more}");
+        let text = format!("founders = ['127.0.0.1']\nresp = '127.0.0.1'\n{more}");
         let (settings, places) = parse(Path::new("h.toml"), &text).unwrap();
         resolve_on(&Host { cores, ..host() }, settings, places).unwrap().resp.unwrap().threads
     };
@@ -122,6 +124,37 @@ fn minimal_config_uses_defaults() {
     assert_eq!(resolved.node.network, haystack_wire::ids::NetworkId::of_cluster("haystack"));
     assert_eq!(resolved.state_dir, Path::new("/var/lib/haystack"));
     assert_eq!((resolved.levels, resolved.format), (Levels::default(), Format::Terminal));
+}
+
+#[test]
+fn without_durable_only_the_state_directory_of_a_memory_node_gives_memory_mode() {
+    for (lines, durable, is_inherited) in [
+        ("", true, false),
+        ("durable = false", false, false),
+        ("state_dir = '/memory'", false, true),
+        ("state_dir = '/memory'\ndurable = false", false, false),
+        ("state_dir = '/memory'\ndurable = true", true, false),
+    ] {
+        let resolved = load_text(&format!("founders = ['127.0.0.1']\n{lines}")).unwrap();
+        assert_eq!((resolved.durable, resolved.inherits_memory_mode), (durable, is_inherited), "{lines}");
+        assert_eq!(resolved.warnings.len(), usize::from(is_inherited), "{lines}");
+    }
+}
+
+#[test]
+fn only_the_memory_mode_of_init_yields_to_a_repeated_key() {
+    use haystack_input::presets::{MEMORY_MODE, MEMORY_MODE_COMMENT};
+    let load =
+        |comment| load_text(&format!("founders = ['127.0.0.1']\n{comment}\n{MEMORY_MODE}\ndurable = true"));
+    assert!(load(MEMORY_MODE_COMMENT).unwrap().durable);
+    assert!(load("").unwrap_err().to_string().contains("duplicate key"));
+}
+
+#[test]
+fn a_confined_daemon_takes_all_its_memory_by_default() {
+    let (settings, places) = parse(Path::new("h.toml"), "founders = ['127.0.0.1']").unwrap();
+    let node = resolve_on(&Host { is_confined: || true, ..host() }, settings, places).unwrap().node;
+    assert_eq!([node.memory_limit >> 20, node.memory.ceiling() >> 20], [11_248, 16_384]);
 }
 
 #[test]
@@ -384,7 +417,8 @@ fn example_config_is_valid_and_shows_every_key_with_its_default() {
     let full = resolve_on(&host(), settings, places).unwrap();
     let defaults = |resolved: &Resolved| {
         let node = &resolved.node;
-        let limits = (node.partitions, node.memory_limit, node.value_limit, node.replicas, node.repair_after);
+        let limits = (node.partitions, node.memory_limit, node.value_limit, node.replicas);
+        let storage = (resolved.durable, resolved.state_dir.clone(), node.repair_after_durable);
         let logs = (
             resolved.levels.clone(),
             resolved.format,
@@ -392,7 +426,7 @@ fn example_config_is_valid_and_shows_every_key_with_its_default() {
             node.read_lease,
             resolved.busy_poll,
         );
-        (resolved.listen, node.advertise, limits, resolved.state_dir.clone(), logs)
+        (resolved.listen, node.advertise, limits, storage, logs)
     };
     assert_eq!(defaults(&full), defaults(&bare));
     let most = Size(haystack_wire::message::large::LARGE_VALUE_LIMIT as u64);
@@ -466,19 +500,19 @@ fn out_of_range_replica_counts_durations_and_zone_name_lengths_are_refused() {
 #[test]
 fn the_memory_limit_and_the_ceiling_follow_from_each_other_and_the_host() {
     for (lines, expected) in [
-        ("", [4096, 8224]),
-        ("memory_ceiling = 'auto'", [8176, 16_384]),
+        ("", [5536, 8224]),
+        ("memory_ceiling = 'auto'", [11_248, 16_384]),
         ("memory_ceiling = 'auto'\nmemory_limit = '496MiB'", [496, 1024]),
-        ("memory_share = 'most'", [5536, 8224]),
-        ("memory_share = 'most'\nmemory_ceiling = 'auto'", [11_248, 16_384]),
-        ("memory_share = 'most'\nmemory_ceiling = '4GiB'", [2646, 4096]),
-        ("memory_share = 'most'\nmemory_ceiling = 'auto'\ninstance = '1/4'", [2646, 4096]),
-        ("memory_share = 'most'\nmemory_limit = '496MiB'", [496, 1024]),
+        ("memory_ceiling = '4GiB'", [2646, 4096]),
+        ("memory_ceiling = 'auto'\ninstance = '1/4'", [2646, 4096]),
+        ("memory_share = 'half'", [4096, 8224]),
+        ("memory_share = 'half'\nmemory_ceiling = 'auto'", [8176, 16_384]),
+        ("memory_limit = '496MiB'", [496, 1024]),
         ("memory_limit = '16MiB'", [16, 1024]),
         ("memory_limit = '20GiB'", [20_480, 16_384]),
         ("memory_ceiling = '256MiB'", [112, 256]),
-        ("memory_ceiling = '12GiB'", [6128, 12_288]),
-        ("instance = '1/4'\nmemory_ceiling = 'auto'", [2032, 4096]),
+        ("memory_share = 'half'\nmemory_ceiling = '12GiB'", [6128, 12_288]),
+        ("memory_share = 'half'\ninstance = '1/4'", [2032, 4096]),
         ("instance = '1/32'", [240, 512]),
         ("instance = '1/4'\nmemory_limit = '6GiB'", [6144, 12_320]),
     ] {

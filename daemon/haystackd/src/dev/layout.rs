@@ -73,7 +73,7 @@ impl Layout {
             )));
         }
         let ports = (0..count).map(|position| if port == 0 { 0 } else { port + position }).collect();
-        Ok(Self { ports, partitions: options.partitions.unwrap_or(Partitions::Count(8)), replicas })
+        Ok(Self { ports, partitions: options.partitions.unwrap_or(Partitions::Auto), replicas })
     }
 
     /// Refuses options that contradict this stored layout.
@@ -167,7 +167,7 @@ impl Home {
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let problem = "it is missing. It needs the cluster's layout, by default the lines `ports = [7400, 7401, 7402]`, \
-                               `partitions = 8` and `replicas = 3`";
+                               `partitions = \"auto\"` and `replicas = 3`";
                 Err(Failure::DataDir { path, source: io::Error::other(problem) })
             }
             Err(source) => Err(Failure::DataDir { path, source }),
@@ -184,11 +184,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dev_defaults_to_three_nodes_eight_partitions_and_three_replicas() {
+    fn dev_defaults_to_three_nodes_automatic_partitions_and_three_replicas() {
         let layout = Layout::new(&Dev::from_iter(["dev"])).unwrap();
         assert_eq!(
             (layout.ports, layout.partitions, layout.replicas),
-            (vec![7400, 7401, 7402], Partitions::Count(8), 3)
+            (vec![7400, 7401, 7402], Partitions::Auto, 3)
         );
     }
 

@@ -41,7 +41,7 @@ impl EventLoop {
     }
 
     fn review_terms(&mut self, now: Instant) {
-        let Parts { node, config, redis, .. } = &mut self.parts;
+        let Parts { node, config, redis, inherits_memory_mode, .. } = &mut self.parts;
         let mut keys: Vec<[u8; 4]> = node.keys().cluster_keys().map(|id| id.0.to_be_bytes()).collect();
         keys.sort_unstable();
         let port_terms = redis.iter().flat_map(|redis| redis.terms()).collect::<Vec<_>>();
@@ -54,6 +54,7 @@ impl EventLoop {
         let mut findings =
             redis.as_mut().map(|redis| redis.findings(now, node, self.ready)).unwrap_or_default();
         findings.extend(self.reload.has_failed.then_some(Finding::of(Concern::ReloadFailed)));
+        findings.extend(inherits_memory_mode.then_some(Finding::of(Concern::MemoryMode)));
         let pending = self.reload.pending_keys as u64;
         findings
             .extend((pending > 0).then_some(Finding { concern: Concern::RestartPending, amount: pending }));

@@ -97,6 +97,7 @@ impl EventLoop {
         // An initial member that has found its entry keeps it, even if its name does not resolve now.
         new.names.is_routed = started.is_routed && !self.parts.config.is_founder();
         logging::set_levels(&new.levels);
+        self.parts.inherits_memory_mode = new.inherits_memory_mode;
         let Parts { node, config, ceilings, redis, log, .. } = &mut self.parts;
         match node.set_keys(now, new.node.keys.clone()) {
             Ok(()) => config.keys = new.node.keys,

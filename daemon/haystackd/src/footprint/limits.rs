@@ -31,6 +31,11 @@ pub(crate) fn share_of_memory(daemons: u64) -> u64 {
     memory::share(container.unwrap_or_else(host_bytes), daemons)
 }
 
+/// Whether a container or a cgroup gives this process less memory than the host has.
+pub(crate) fn is_confined() -> bool {
+    share_of_memory(1) < host_bytes()
+}
+
 /// The limits at one time.
 #[derive(Debug, Default)]
 pub(super) struct Limits {

@@ -54,7 +54,7 @@ pub(crate) struct Init {
     /// Create the config for a node that joins an existing cluster; requires that cluster's `cluster.key`
     #[structopt(long)]
     pub(crate) join: bool,
-    /// Keep data in memory only, instead of writing `durable = true`. A restart then discards the node's replicas
+    /// Keep data in memory only, by writing `durable = false`. A restart then discards the node's replicas
     #[structopt(long)]
     pub(crate) in_memory: bool,
     /// Mark a database or a prefix as a cache, whose keys are evicted when memory is short: `1`, `2=volatile-lru` or

@@ -23,6 +23,7 @@ use std::path::Path;
 
 use haystack_client::DEFAULT_PORT;
 use haystack_input::memory::most_limit;
+use haystack_input::presets::{MEMORY_MODE, MEMORY_MODE_COMMENT};
 use haystack_input::units::format_size;
 use haystack_wire::address::Address;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
@@ -228,16 +229,8 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
         Some(_) => layout::instance_redis_examples(index),
         None => layout::single_redis_examples(),
     };
-    let partitions = if asked.join {
-        ""
-    } else {
-        "# Start with one partition, and split it as data and load grow.\npartitions = \"auto\"\n\n"
-    };
-    let storage = if asked.in_memory {
-        "# Data is kept in memory only. Set `durable = true` to keep it on disk.\n"
-    } else {
-        "# Keep data on disk, so that acknowledged writes survive a power cut of all hosts.\ndurable = true\n"
-    };
+    let storage =
+        if asked.in_memory { format!("{MEMORY_MODE_COMMENT}\n{MEMORY_MODE}\n\n") } else { String::new() };
     let rules = CacheRules::new(asked.cache.clone())
         .map_err(|problem| Failure::usage(format!("--cache: {problem}")))?;
     let rules = Vec::from_iter(rules.iter().map(|rule| Value::from(rule.to_string()).to_string()));
@@ -254,16 +247,10 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
          # Listen on all addresses of this host.\n\
          listen = \"{listen}\"\n\n\
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
-         {partitions}{storage}\n\
-         # Memory for the whole daemon. Set a size if other programs need memory here.\n\
-         memory_ceiling = \"auto\"\n\
-         # Data gets half of the first 1GiB of that, and 70 % of the rest. \"half\" or a `memory_limit` gives it less.\n\
-         memory_share = \"most\"\n\n\
+         {storage}\
+         # The daemon may use all memory of this host. Set a size if other programs need memory here.\n\
+         memory_ceiling = \"auto\"\n\n\
          {caches}\
-         # Threads for Redis clients: one for every two cores, up to four.\n\
-         resp_threads = \"auto\"\n\n\
-         # On the Redis port, requeue a popped job that may not have reached its worker. Jobs may then run twice.\n\
-         resp_redeliver = \"unread\"\n\n\
          # Status page, metrics, /readyz for restarts, /servingz for load balancers. Loopback hides them from other hosts.\n\
          metrics = \"127.0.0.1:{metrics}\"\n{instance}{redis}"
     ))

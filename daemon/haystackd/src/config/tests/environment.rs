@@ -107,11 +107,14 @@ fn variables_of_kubernetes_services_and_other_programs_are_no_errors() {
 }
 
 #[test]
-fn an_empty_durable_and_a_quoted_password_are_warned_of() {
-    for variable in [("DURABLE", ""), ("RESP_PASSWORD", "\"hunter2\"")] {
-        let warnings = load(&[ALONE, variable], "").unwrap().warnings;
-        assert!(matches!(&warnings[..], [one] if one.contains(variable.0) && !one.contains("hunter2")));
-    }
+fn a_quoted_password_is_warned_of() {
+    let warnings = load(&[ALONE, ("RESP_PASSWORD", "\"hunter2\"")], "").unwrap().warnings;
+    assert!(matches!(&warnings[..], [one] if one.contains("RESP_PASSWORD") && !one.contains("hunter2")));
+}
+
+#[test]
+fn an_empty_durable_means_the_default() {
+    assert!(load(&[ALONE, ("DURABLE", "")], "").unwrap().durable);
 }
 
 #[test]

@@ -16,7 +16,10 @@ use super::{mandate, site, statements};
 use crate::failure::Failure;
 use crate::instances::{self, Config};
 
-const VERSION: u32 = 1;
+/// The version in which a config without `durable` means memory mode. It is still written if all configs have that key.
+const VERSION_1: u32 = 1;
+/// The version in which such a config is durable. Release 0.6.0 refuses it, instead of running that config in memory mode.
+const VERSION_2: u32 = 2;
 const ABOUT: &str =
     "Secret: the keys of a stormy-haystack cluster. Set up a host with `haystackctl install FILE`.";
 /// The files that earlier releases would reject.
@@ -63,9 +66,9 @@ impl Bundle {
     pub(super) fn parse(text: &str) -> Result<Self, Failure> {
         let remedy = format!("Copy {BUNDLE} again from a host of the cluster");
         // The parser's own message could quote a secret.
-        let stored: Stored = serde_json::from_str(text)
+        let mut stored: Stored = serde_json::from_str(text)
             .map_err(|_| Failure::usage(format!("this is not a bundle, or only part of one. {remedy}")))?;
-        if stored.version != VERSION {
+        if ![VERSION_1, VERSION_2].contains(&stored.version) {
             return Err(Failure::usage("a newer release wrote this bundle: upgrade this host's package"));
         }
         let has_extra = !stored.extra_files.is_empty() || !stored.extra_checksum.is_empty();
@@ -77,6 +80,13 @@ impl Bundle {
                  `haystackctl bundle`"
             )));
         }
+        if stored.version == VERSION_1 {
+            for (_, text) in
+                stored.files.iter_mut().filter(|(name, text)| is_config(name) && omits_mode(text))
+            {
+                *text = in_memory_mode(text);
+            }
+        }
         Self::new(
             stored.files.into_iter().chain(
                 stored.extra_files.into_iter().filter(|(name, _)| EXTRA_FILES.contains(&name.as_str())),
@@ -86,6 +96,18 @@ impl Bundle {
 
     /// The bundle with the current files of the host in `dir`, and a note for each config that had settings of its own.
     pub(super) fn of_host(dir: &Path) -> Result<(Self, Vec<String>), Failure> {
+        Self::read(dir, |config| config.was_durable(dir))
+    }
+
+    /// The bundle with a backup's copy of a host's files. This host's state directories say nothing about that one.
+    pub(super) fn of_backup(dir: &Path) -> Result<Self, Failure> {
+        Self::read(dir, |_| None).map(|(bundle, _)| bundle)
+    }
+
+    fn read(
+        dir: &Path,
+        was_durable: impl Fn(&Config) -> Option<bool>,
+    ) -> Result<(Self, Vec<String>), Failure> {
         let configs = installed_configs(dir)?;
         let read = |name: &str| Ok::<_, Failure>((name.to_owned(), files::read(&dir.join(name))?));
         let key = instances::rotated_keys(dir)
@@ -109,6 +131,12 @@ impl Bundle {
             let config =
                 Config::parse(&text).map_err(|problem| Failure::usage(format!("{name}: {problem}")))?;
             let (mut text, mut omitted) = statements::without(&text, &HOST_SETTINGS);
+            let is_durable = (config.durable().or_else(|| was_durable(&config)))
+                .unwrap_or_else(|| !text.contains(presets::MEMORY_MODE_COMMENT));
+            // A new host has no state directory that would keep it in memory mode.
+            if !is_durable && config.durable().is_none() {
+                text = in_memory_mode(&text);
+            }
             if let Some(shared) = site::without_own_metrics(&text) {
                 text = shared;
                 omitted.push("metrics");
@@ -121,9 +149,7 @@ impl Bundle {
             };
             match config.current_members(dir).filter(has_others) {
                 // Without `founders`, new hosts can only join, even if they have the addresses of the first ones.
-                Some(members) if config.is_durable() => {
-                    text = statements::with_members(&text, "seeds", &members)
-                }
+                Some(members) if is_durable => text = statements::with_members(&text, "seeds", &members),
                 // A cluster in memory mode bootstraps again after each total outage.
                 Some(members) => {
                     let seeds = statements::list("seeds", &members);
@@ -144,7 +170,7 @@ impl Bundle {
             self.0.clone().into_iter().partition(|(name, _)| EXTRA_FILES.contains(&name.as_str()));
         let stored = Stored {
             about: ABOUT.to_owned(),
-            version: VERSION,
+            version: if self.configs().any(|(_, text)| omits_mode(text)) { VERSION_2 } else { VERSION_1 },
             checksum: checksum(&files),
             files,
             extra_checksum: checksum(&extra_files),
@@ -168,6 +194,14 @@ impl Bundle {
     pub(super) fn authority(&self) -> Option<Authority> {
         Some(Authority { certificate: self.get(CA_CERT)?.to_owned(), key: self.get(CA_KEY)?.to_owned() })
     }
+}
+
+fn omits_mode(config: &str) -> bool {
+    Config::parse(config).is_ok_and(|config| config.durable().is_none())
+}
+
+fn in_memory_mode(config: &str) -> String {
+    statements::with(&presets::without_overridden(config), "durable", "false")
 }
 
 fn checksum(files: &BTreeMap<String, String>) -> String {

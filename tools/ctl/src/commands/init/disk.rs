@@ -13,7 +13,7 @@ pub(super) fn warn_if_small(dir: &Path) {
     let daemons = configs.len() as u64;
     let warning = configs.iter().zip(instances::state_dirs(dir)).find_map(|(config, state)| {
         // The free space says too little once a daemon has files there. `status` counts those too.
-        if !config.is_durable() || state_dir::is_used(&state) {
+        if !config.is_durable(dir) || state_dir::is_used(&state) {
             return None;
         }
         let limit = config.memory_limit(platform::memory()? / daemons)?;

@@ -145,8 +145,9 @@ fn certificate(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failur
 /// Notes that the cluster is founded. This asks no daemon, since one that is slow to answer would leave the mandate in place.
 fn founded(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failure> {
     // A hand-made cluster in memory mode may be meant to bootstrap again whenever its state directories are emptied.
-    let is_lasting =
-        |config: &Config| !config.is_loopback() && (config.is_durable() || files::is_taken(dir, TLS_NAMES));
+    let is_lasting = |config: &Config| {
+        !config.is_loopback() && (config.is_durable(dir) || files::is_taken(dir, TLS_NAMES))
+    };
     if mandate::has_joined(dir) && instances::configs(dir).first().is_some_and(is_lasting) {
         update(dir, BOOTSTRAP, &mandate::follow(), written)?;
     }

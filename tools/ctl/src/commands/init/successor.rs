@@ -75,7 +75,7 @@ pub(crate) fn check_backup(backup: &Path, shared: &SharedConfig) -> Result<(), F
 
 /// Reads the files that `init --redis` had written, and refuses those with which no host would serve.
 fn read_bundle(dir: &Path, shared: &SharedConfig) -> Result<Bundle, Failure> {
-    let (bundle, _) = Bundle::of_host(dir)?;
+    let bundle = Bundle::of_backup(dir)?;
     check_key(&dir.join(CLUSTER_KEY), bundle.get(CLUSTER_KEY).unwrap_or_default())?;
     let users = users_in_effect(bundle.get(USERS).unwrap_or_default(), shared);
     if !has_user(&users) {
