@@ -60,7 +60,7 @@ class Haystack:
         for key, port in ("resp", SERVER), ("resp_sentinel", SENTINEL), ("metrics", METRICS):
             changes[key] = [f"{host}:{port}" for host in HOSTS].__getitem__
         self.cluster = Cluster(directory, **changes)
-        self.title = f"stormy-haystack, durable, partitions = {self.cluster.settings['partitions']}"
+        self.title = f"stormy-haystack, durable, partitions = {self.cluster.settings.get('partitions', 'auto')}"
         self.addresses = [{"host": host, "port": SERVER} for host in HOSTS]
 
     def __enter__(self):

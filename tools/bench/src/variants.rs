@@ -50,11 +50,15 @@ pub(crate) struct Variant {
     pub(crate) binaries: Option<&'static Path>,
 }
 
+/// This release's defaults, for the daemon of another one. In the spelling of its `init`, they yield to any later line.
+const PRESETS: &str = "memory_share = \"most\"\nresp_threads = \"auto\"\nresp_redeliver = \"unread\"\n";
+
 impl Variant {
     /// The lines of the daemons' configuration file.
     pub(crate) fn settings(self) -> String {
         let quote = if self.partitions == Partitions::Auto { "\"" } else { "" };
-        format!("partitions = {quote}{}{quote}\ndurable = {}\n", self.partitions, self.durable)
+        let presets = if self.binaries.is_some() { PRESETS } else { "" };
+        format!("partitions = {quote}{}{quote}\ndurable = {}\n{presets}", self.partitions, self.durable)
     }
 }
 

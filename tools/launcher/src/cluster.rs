@@ -18,10 +18,6 @@ use crate::binaries::locate;
 use crate::process::{self, PATIENCE, poll};
 use crate::{Timing, binary, ctl_command, json, ports, prebuilt, signal, text};
 
-/// What `haystackctl init` writes, apart from addresses and files.
-const INIT_SETTINGS: [(&str, &str); 3] =
-    [("--durable", "true"), ("--partitions", "auto"), ("--resp-redeliver", "unread")];
-
 /// Daemons on reserved ports, each with its own state directory. Dropping the cluster kills them. A failed test keeps
 /// their logs and prints the path.
 #[derive(Debug)]
@@ -116,16 +112,15 @@ impl Cluster {
         Self::on_loopback(binary("haystackd"), count, flags, None)
     }
 
-    /// Like [`Cluster::unstarted`], for tests of the Redis port. With [`prebuilt`] daemons, the cluster has a key and
-    /// the other settings that `haystackctl init` writes, unless `flags` has them or `HAYSTACK_IN_MEMORY` is set.
+    /// Like [`Cluster::unstarted`], for tests of the Redis port. With [`prebuilt`] daemons, the cluster has a key, as after
+    /// `haystackctl init`. If `HAYSTACK_IN_MEMORY` is set, it has none, and is in memory mode unless `flags` say otherwise.
     pub fn for_redis(count: usize, flags: &[&str]) -> Self {
-        if prebuilt().is_none() || std::env::var_os("HAYSTACK_IN_MEMORY").is_some() {
-            return Self::unstarted(count, flags);
+        if std::env::var_os("HAYSTACK_IN_MEMORY").is_some() {
+            let has_mode = flags.iter().any(|flag| flag.starts_with("--durable"));
+            let mode: &[&str] = if has_mode { &[] } else { &["--durable=false"] };
+            return Self::unstarted(count, &[flags, mode].concat());
         }
-        let is_free = |(name, _): &(&str, &str)| !flags.iter().any(|flag| flag.starts_with(name));
-        let added = INIT_SETTINGS.into_iter().filter(is_free).flat_map(|(name, value)| [name, value]);
-        let flags: Vec<&str> = flags.iter().copied().chain(added).collect();
-        Self::on_loopback(binary("haystackd"), count, &flags, Some(new_cluster_key([7; 32])))
+        Self::on_loopback(binary("haystackd"), count, flags, prebuilt().map(|_| new_cluster_key([7; 32])))
     }
 
     /// Prepares `count` tolerant initial members on reserved loopback ports.

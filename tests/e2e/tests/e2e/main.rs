@@ -7,6 +7,7 @@ mod commands;
 mod coordinator_death;
 mod core_dumps;
 mod daemon;
+mod defaults;
 mod durable;
 mod input;
 mod inspection;

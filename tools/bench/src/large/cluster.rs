@@ -125,7 +125,7 @@ impl<'a> Cluster<'a> {
 
 fn bootstrap(bench: Bench<'_>, records: Records) -> Fallible<Daemons> {
     let limit = ((records.bytes() * 100 / FULL_PERCENT) >> 20).max(LIMIT_MIN_MIB);
-    let settings = format!("memory_limit = '{limit}MiB'\nresp_threads = 'auto'\nresp_redeliver = 'unread'\n");
+    let settings = format!("memory_limit = '{limit}MiB'\n");
     Ok(Daemons::with_redis_ports(VARIANT, &bench.options.dir, &settings, bench.options.port, bench.over)?)
 }
 

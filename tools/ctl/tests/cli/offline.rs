@@ -180,8 +180,6 @@ fn init_writes_config_and_keys_and_never_overwrites_them() {
     assert_eq!((mode("haystackd.toml"), mode("cluster.key"), mode("admin.key")), (0o644, 0o640, 0o600));
     let config = fs::read_to_string(dir.path().join("haystackd.toml")).unwrap();
     assert!(config.contains("founders = [\"n1.example\", \"n2.example\", \"n3.example\"]"), "{config}");
-    assert!(config.lines().any(|line| line == "durable = true"), "{config}");
-    assert!(config.lines().any(|line| line == "partitions = \"auto\""), "{config}");
     assert!(config.lines().any(|line| line == "# resp = \"127.0.0.1:6379\""), "{config}");
     refused(&["10.0.0.1"], "haystackd.toml already exists");
     refused(&["--join", "10.0.0.1"], "haystackd.toml already exists");
@@ -193,7 +191,7 @@ fn init_writes_config_and_keys_and_never_overwrites_them() {
     let other = dir.path().join("other");
     assert!(ctl(&["init", "--dir", other.to_str().unwrap(), "--in-memory", "127.0.0.1"]).status.success());
     let config = fs::read_to_string(other.join("haystackd.toml")).unwrap();
-    assert!(!config.lines().any(|line| line.starts_with("durable")), "{config}");
+    assert!(config.lines().any(|line| line == "durable = false"), "{config}");
 }
 
 #[test]

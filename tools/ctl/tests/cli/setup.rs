@@ -1,6 +1,7 @@
 //! Sets up hosts from a bundle, with a directory for each host.
 
 mod mandates;
+mod modes;
 mod rotation;
 
 use std::collections::BTreeMap;
@@ -115,7 +116,7 @@ fn a_script_may_add_each_key_that_init_has_not_always_written() {
         let generated = hosts.read(&format!("a/{name}"));
         let mut added: toml::Table = generated.parse().unwrap();
         added.retain(|key, _| !ALWAYS_WRITTEN.split(' ').any(|old| old == key));
-        assert!(added.contains_key("resp_threads"));
+        assert!(added.contains_key("memory_ceiling"));
         let lines: Vec<String> = added.keys().map(|key| format!("{key} = 2\n")).collect();
         hosts.write(&format!("a/{name}"), &(generated + &lines.concat()));
         hosts.succeeds("certificate --dir a");
@@ -152,7 +153,7 @@ fn each_host_gets_the_shared_files_and_a_certificate_of_its_own() {
     assert_eq!(KeyPair::try_from(&key).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
     let config: toml::Table = second["instance-2.toml"].parse().unwrap();
     assert_eq!([&config["resp"], &config["resp_announce"]], [&"[::1]:6380".into(), &"n4.example".into()]);
-    assert!(!config.contains_key("durable"));
+    assert_eq!(config["durable"], false.into());
     assert!(
         hosts.accepts("a", "::1") && hosts.accepts("b", "n4.example") && !hosts.accepts("a", "n4.example")
     );

@@ -62,14 +62,16 @@ fn removed_node_that_starts_again_rejoins_under_a_new_id() {
 
 #[test]
 fn memory_mode_refuses_stored_data_until_it_is_moved_away() {
-    let mut cluster = Cluster::found(3, FLAGS);
+    let mut cluster = Cluster::unstarted(3, FLAGS);
+    ["n1", "n2", "n3"].iter().for_each(|name| cluster.set_flags(name, &["--durable=false"]));
+    cluster.start_all();
     let records = load(&cluster, "a", 100);
     cluster.stop("n1");
     cluster.set_flags("n1", &["--durable=true"]);
     cluster.start("n1");
     until_repaired(&cluster, "n1");
     cluster.stop("n1");
-    cluster.set_flags("n1", &[]);
+    cluster.set_flags("n1", &["--durable=false"]);
     let data = cluster.state_dir("n1").join("data");
     assert_refuses(&mut cluster, "n1", 78, &[data.to_str().unwrap(), "durable = true"]);
     fs::rename(&data, data.with_extension("old")).unwrap();

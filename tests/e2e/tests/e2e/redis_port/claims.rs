@@ -1,4 +1,4 @@
-//! Which popped jobs return, with the redelivery that `init` turns on.
+//! Which popped jobs return, with the default redelivery.
 
 use std::net::Shutdown;
 
@@ -7,8 +7,6 @@ use serde_json::Value;
 
 use super::Store;
 use super::raw::{Raw, ask, send};
-
-const UNREAD: &[&str] = &["--resp-redeliver", "unread"];
 
 /// A worker of the first daemon that has been sent a job, and has not read it.
 fn hold(store: &Store, database: u8, pop: &str) -> Raw {
@@ -42,7 +40,7 @@ fn settle<T>(store: &Store, workers: T) {
 
 #[test]
 fn a_close_consumes_a_job_only_if_its_reply_was_read() {
-    let store = Store::start(UNREAD);
+    let store = Store::start(&[]);
     let mut observer = store.raw(1);
     for (reads, shutdown) in [(true, false), (true, true), (false, false), (false, true)] {
         assert_eq!(ask(&mut observer, "DEL q;RPUSH q job"), ":1");
@@ -60,8 +58,18 @@ fn a_close_consumes_a_job_only_if_its_reply_was_read() {
 }
 
 #[test]
+fn a_job_that_no_worker_has_read_returns_after_its_daemon_crashes() {
+    let mut store = Store::start(&[]);
+    let mut producer = store.raw(1);
+    assert_eq!(ask(&mut producer, "LPUSH jobs mail"), ":1");
+    let _worker = hold(&store, 0, "BRPOP jobs 0");
+    store.cluster.kill("n1");
+    poll("the job's return", || (ask(&mut producer, "LLEN jobs") == ":1").then_some(()));
+}
+
+#[test]
 fn the_jobs_of_a_queue_that_haystackctl_has_deleted_do_not_return() {
-    let store = Store::start(UNREAD);
+    let store = Store::start(&[]);
     let mut admin = store.raw(1);
     for removal in ["delete z --db 3", "delete --prefix z --db 3"] {
         assert_eq!(ask(&mut admin, "SELECT 3;ZADD z 1 a 2 b"), ":2");
@@ -76,7 +84,7 @@ fn the_jobs_of_a_queue_that_haystackctl_has_deleted_do_not_return() {
 #[ignore = "tests/run redis"]
 fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::start(UNREAD);
+    let store = Store::start(&[]);
     let dir = dir.path().display();
     let mut admin = store.raw(1);
     let mut fill = |database, jobs: &str| {
@@ -105,7 +113,7 @@ fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue(
 #[ignore = "tests/run redis"]
 fn a_restore_skips_the_claims_of_kept_queues() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::start(UNREAD);
+    let store = Store::start(&[]);
     let file = format!("{}/backup", dir.path().display());
     let mut admin = store.raw(1);
     let announces_jobs = |args: &[&str]| {
@@ -137,7 +145,7 @@ fn a_restore_skips_the_claims_of_kept_queues() {
 #[ignore = "tests/run redis"]
 fn the_claimed_jobs_of_a_recreated_queue_return_to_its_copy() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Store::start(UNREAD);
+    let store = Store::start(&[]);
     let file = format!("{}/backup", dir.path().display());
     let mut admin = store.raw(1);
     // The backup has only the claims of `{q}2`. The copy of `q1` lies in another slot.

@@ -98,9 +98,9 @@ impl<'a> Pool<'a> {
         let port = self.options.port + HOSTS * (1 + index as u16);
         if known.is_none() {
             let Options { variants, fill, .. } = self.options;
-            let threads = setup.threads.map_or_else(|| "'auto'".to_owned(), |count| count.to_string());
+            let threads = setup.threads.map(|count| format!("resp_threads = {count}\n")).unwrap_or_default();
             let limit = fill.settings(self.added);
-            let settings = format!("{limit}resp_threads = {threads}\nresp_redeliver = 'unread'\n");
+            let settings = format!("{limit}{threads}");
             let daemons =
                 Daemons::with_redis_ports(setup.variant, &variants.dir, &settings, port, self.over)?;
             daemons.store(Records { keys: setup.keys, value: VALUE }, self.over)?;
