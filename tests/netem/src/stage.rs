@@ -20,6 +20,8 @@ use crate::network::Network;
 use crate::report::{Row, percentile};
 use crate::sentinel;
 
+/// Keeps the disk's delays out of the measured pauses. As a variable, it yields to a scenario's own.
+const IN_MEMORY: [&str; 2] = ["env", "HAYSTACK_DURABLE=false"];
 /// The number of clients in the default load.
 const CLIENTS: u64 = 4;
 /// The number of keys in the default load. No scenario has more partitions than this, so every partition gets a key.
@@ -199,7 +201,7 @@ impl Stage {
             Place {
                 addr: format!("{}:7400", network.address(&host)),
                 listen: "0.0.0.0".to_owned(),
-                within: enter.into_iter().chain(within(&host)).collect(),
+                within: enter.into_iter().chain(IN_MEMORY.map(str::to_owned)).chain(within(&host)).collect(),
             }
         };
         let replicas = format!("--replicas={hosts}");

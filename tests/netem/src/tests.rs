@@ -40,14 +40,15 @@ fn isolated(test: impl FnOnce()) {
     assert!(printed.contains("ok. 1 passed"), "{}: {printed}", output.status);
 }
 
-/// Bootstraps a cluster on hosts `n1`, `n2`, ..., which listen on `[::]` and advertise `ips`.
+/// Bootstraps a memory cluster on hosts `n1`, `n2`, ..., which listen on `[::]` and advertise `ips`.
 fn bootstrap(ips: &[&str], env: &[&str]) -> Cluster {
     let place = |(ip, number)| {
         let mut within = netns::within(&format!("n{number}"));
         within.extend(["env"].iter().chain(env).map(|word| (*word).to_owned()));
         Place { addr: format!("{ip}:7400"), listen: "[::]".to_owned(), within }
     };
-    let flags = ["--partitions=4", "--metrics=[::]:9742", &format!("--replicas={}", ips.len())];
+    let flags =
+        ["--partitions=4", "--durable=false", "--metrics=[::]:9742", &format!("--replicas={}", ips.len())];
     Cluster::found_at(ips.iter().zip(1..).map(place).collect(), &flags)
 }
 

@@ -79,7 +79,7 @@ fn new_coordinator(cluster: &Cluster, survivors: &[String], dead: &BTreeSet<Stri
 fn nine_daemons_survive_killing_the_coordinator_and_two_others() {
     let began = Instant::now();
     // Repair is delayed so that the test can count the missing replicas.
-    let mut cluster = Cluster::found(9, &["--partitions=64", "--repair-after=3600"]);
+    let mut cluster = Cluster::found(9, &["--partitions=64", "--repair-after=3600", "--durable=false"]);
     println!("ready {:?} after the first start", began.elapsed());
 
     let lines = word_lines();

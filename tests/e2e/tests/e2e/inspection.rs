@@ -19,7 +19,7 @@ fn strings<'a>(rows: &'a Value, field: &str) -> BTreeSet<&'a str> {
 #[test]
 #[ignore = "tests/run e2e"]
 fn all_daemons_report_the_same_members_coordinator_and_key_location() {
-    let dev = Dev::start(&["--nodes", "5"]);
+    let dev = Dev::start(&["--nodes", "5", "--partitions=8"]);
     let names: BTreeSet<&str> = dev.daemons.keys().map(String::as_str).collect();
     // Leaders may change at any time, so wait for a round of questions in which none does.
     poll("all daemons to agree", || {

@@ -72,7 +72,7 @@ fn failed_or_repeated_init_changes_no_file() {
 const HOSTS: [(&str, [&str; 2]); 3] = [("a", ["n1", "n2"]), ("b", ["n3", "n4"]), ("c", ["n5", "n6"])];
 
 fn three_hosts_in_memory_mode() -> Cluster {
-    let mut cluster = Cluster::unstarted(6, &["--partitions", "6"]);
+    let mut cluster = Cluster::unstarted(6, &["--partitions", "6", "--durable=false"]);
     for (host, names) in HOSTS {
         names.into_iter().for_each(|name| cluster.add_flags(name, &["--host", host]));
     }

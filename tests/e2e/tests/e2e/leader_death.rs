@@ -45,7 +45,7 @@ fn load_writes_each_key_once_when_the_busiest_leader_is_killed() {
     let input = |lines: &[Vec<u8>]| [lines.join(&b'\n'), vec![b'\n']].concat();
     let (early, late) = lines.split_at(lines.len() * 9 / 10);
 
-    let dev = Dev::start(&[]);
+    let dev = Dev::start(&["--partitions=8"]);
     let victim = busiest(&dev);
     let mut command = dev.ctl_command(&["load", "-", "--timeout", "60"]);
     let mut load =

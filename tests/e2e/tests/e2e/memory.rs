@@ -55,7 +55,7 @@ fn fill_and_recover(cluster: &Cluster, when_full: impl Fn()) {
 #[test]
 #[ignore = "tests/run e2e"]
 fn status_and_logs_report_memory_filled_by_one_hash_tag() {
-    let cluster = Cluster::found(3, &["--memory-limit", "16MiB"]);
+    let cluster = Cluster::found(3, &["--memory-limit", "16MiB", "--partitions=64", "--durable=false"]);
     fill_and_recover(&cluster, || await_log(&cluster, "n3", "memory is full"));
     assert!(!cluster.log("n1").contains("does not fit"));
 }
@@ -63,7 +63,7 @@ fn status_and_logs_report_memory_filled_by_one_hash_tag() {
 #[test]
 #[ignore = "tests/run e2e"]
 fn load_succeeds_within_the_memory_limit_and_beyond_it_fails_naming_the_limit() {
-    let cluster = Cluster::found(3, &["--memory-limit", "16MiB"]);
+    let cluster = Cluster::found(3, &["--memory-limit", "16MiB", "--partitions=64", "--durable=false"]);
     let load = |keys: std::ops::Range<u32>| {
         let lines: String = keys.map(|key| format!("{key}\t{key:01000}\n")).collect();
         feed(&mut cluster.ctl_command(&["load", "-", "--timeout", "60"]), lines.as_bytes())

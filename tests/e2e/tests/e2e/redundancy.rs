@@ -27,7 +27,7 @@ fn time_of(event: &Value) -> u64 {
 #[test]
 #[ignore = "tests/run deadlines: needs an idle host"]
 fn replicas_of_100_mib_are_rebuilt_after_a_node_is_killed() {
-    let mut cluster = Cluster::found(5, &["--partitions=64"]);
+    let mut cluster = Cluster::found(5, &["--partitions=64", "--durable=false"]);
     let mut connection =
         Connection::connect(Options::new(cluster.addresses()).timeout(Duration::from_secs(60))).unwrap();
     let puts =

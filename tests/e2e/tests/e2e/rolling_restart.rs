@@ -1,5 +1,5 @@
-//! Rolling restarts under write load. Each restart waits for one of the readiness checks that operators and
-//! orchestrators use.
+//! Rolling restarts under write load, in memory mode, where one too early loses data. Each restart waits for one of the
+//! readiness checks that operators and orchestrators use.
 
 use std::net::TcpStream;
 use std::time::Duration;
@@ -17,7 +17,7 @@ fn record(number: usize) -> (String, Vec<u8>) {
 
 /// Fills a cluster with 1 kB records, runs `restarts` under load, and checks that nothing was lost.
 fn survives(records: usize, restarts: impl FnOnce(&mut Cluster)) {
-    let mut cluster = Cluster::found(3, &[]);
+    let mut cluster = Cluster::found(3, &["--partitions=64", "--durable=false"]);
     let mut connection = Connection::connect(cluster.client().timeout(Duration::from_secs(60))).unwrap();
     let puts = (0..records).map(record).map(|(key, value)| Operation::put(key, value));
     assert!(connection.pipeline(puts).unwrap().iter().all(Result::is_ok));

@@ -11,9 +11,9 @@ use crate::redis_port::raw::{self, Raw};
 const JOINERS: [&str; 2] = ["n2", "n3"];
 const ABANDON: [&str; 3] = ["found", "--abandon-old-data", "--yes"];
 
-/// The founder n1 and two joiners, all with a replica of the key `lock`.
+/// The founder n1 and two joiners in memory mode, all with a replica of the key `lock`.
 fn cluster() -> Cluster {
-    grow(Cluster::found(1, &["--partitions=2"]))
+    grow(Cluster::found(1, &["--partitions=2", "--durable=false"]))
 }
 
 fn grow(mut cluster: Cluster) -> Cluster {

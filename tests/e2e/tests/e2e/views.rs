@@ -80,7 +80,7 @@ fn lose(cluster: &mut Cluster, name: &str) {
 #[test]
 #[ignore = "tests/run e2e"]
 fn reconfigurations_under_load_are_linearizable_and_cause_no_client_error() {
-    let cluster = Cluster::found(3, &["--partitions=8", "--repair-after=1"]);
+    let cluster = Cluster::found(3, &["--partitions=8", "--repair-after=1", "--durable=false"]);
     let load = Load::start(CLIENTS, &cluster.client(), &keys());
     let mut course = Course { cluster, load, phases: Vec::new() };
 

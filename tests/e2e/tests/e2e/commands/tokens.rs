@@ -37,7 +37,7 @@ fn tokens_rise_through_repeated_restores_older_backups_and_forced_recoveries() {
     assert_above(&source, last);
     let older = backup(&source);
 
-    let mut lost = Cluster::found(3, &["--partitions=2"]);
+    let mut lost = Cluster::found(3, &["--partitions=2", "--durable=false"]);
     run(&lost, "restore -", &older, 0);
     assert_above(&lost, last);
     let newer = backup(&lost);

@@ -8,7 +8,7 @@ use super::*;
 #[test]
 #[ignore = "tests/run e2e"]
 fn a_forced_recovery_ends_a_watch_and_invalidates_its_token() {
-    let mut cluster = Cluster::found(3, &["--partitions=1"]);
+    let mut cluster = Cluster::found(3, &["--partitions=1", "--durable=false"]);
     let watch = spawn(&mut command(&cluster, "watch k"));
     let established = watch.err.next();
     force_recovery(&mut cluster);

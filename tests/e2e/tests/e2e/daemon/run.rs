@@ -18,11 +18,11 @@ pub(crate) fn alone(port: u16, state: &Path) -> Vec<String> {
         .to_vec()
 }
 
-/// The command that runs the initial member at `addrs[index]`, named `n{index}`.
+/// The command that runs the initial member at `addrs[index]`, named `n{index}`, in memory mode.
 pub(crate) fn member(dir: &Path, addrs: &[String], index: usize) -> Command {
     let name = format!("n{index}");
     let mut command = Place::at(addrs[index].clone()).command(&binary("haystackd"), &name, &dir.join(&name));
-    command.args(["--founders", &addrs.join(",")]);
+    command.args(["--founders", &addrs.join(","), "--durable=false"]);
     command
 }
 
@@ -113,7 +113,7 @@ fn daemon_notifies_systemd_of_ready_and_stopping_and_exits_with_0() {
 fn clean_stop_transfers_leadership_and_the_restarted_daemon_has_no_vote() {
     let dir = tempfile::tempdir().unwrap();
     let addrs = [(); 3].map(|()| ports::address());
-    let start = |n| Process::start(&mut member(dir.path(), &addrs, n));
+    let start = |n| Process::start(member(dir.path(), &addrs, n).arg("--partitions=64"));
     let daemons: Vec<Process> = (0..3).map(start).collect();
     daemons.iter().for_each(|daemon| drop(daemon.logs_until("ready: every partition")));
     let mut daemons = daemons.into_iter();

@@ -63,6 +63,7 @@ fn value_in<'a>(line: &'a str, key: &str) -> Option<&'a str> {
         whole.next().map(|(_, after)| after)
     };
     let rest = after(&format!("HAYSTACK_{}", key.to_uppercase()))
+        .or_else(|| after(&format!("HAYSTACK_PRESET_{}", key.to_uppercase())))
         .or_else(|| after(&format!("--{}", key.replace('_', "-"))))
         .or_else(|| after(key).filter(|rest| rest.trim_start_matches([' ', '"']).starts_with([':', '='])))?;
     Some(rest.trim_start_matches(", value").trim_matches([' ', '=', ':', ',', '"', '\\']))
@@ -132,6 +133,7 @@ fn a_setting_is_found_in_each_of_its_spellings() {
         "read_lease = \"1s\"",
         "  read_lease: 1s",
         "ENV HAYSTACK_READ_LEASE=1s \\",
+        "    HAYSTACK_PRESET_READ_LEASE=1s",
         "- {name: HAYSTACK_READ_LEASE, value: 1s",
         "CMD [\"run\", \"--read-lease\", \"1s\"",
     ] {

@@ -46,7 +46,8 @@ fn config_watcher_follows_changes() {
 
 #[test]
 fn transfer_example_preserves_the_total_balance() {
-    let cluster = cluster();
+    // The transfers all conflict across partitions. Synced one by one on a busy disk, they would exceed the default timeout.
+    let cluster = Cluster::found(1, &["--partitions=4", "--durable=false"]);
     let example = start(&cluster, "transfer", &[]);
     assert_eq!(after(&example, "total "), "300");
     example.expect_exit(0);

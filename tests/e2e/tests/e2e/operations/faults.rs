@@ -39,7 +39,7 @@ fn survive(mut cluster: Cluster, more: impl FnOnce(&mut Cluster, &Workload)) {
 #[test]
 #[ignore = "tests/run e2e"]
 fn guarantees_hold_while_daemons_are_killed_in_memory_mode() {
-    survive(Cluster::found(3, FLAGS), |_, _| {});
+    survive(Cluster::found(3, &[FLAGS, &["--durable=false"]].concat()), |_, _| {});
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn die_after(cluster: &Cluster, keys: &[String], datagrams: u64) -> bool {
 
 #[test]
 fn a_client_that_dies_at_any_step_of_a_transaction_leaves_no_key_locked() {
-    let cluster = Cluster::found(1, &["--partitions", "4", "--replicas", "1"]);
+    let cluster = Cluster::found(1, &["--partitions=4", "--durable=false"]);
     let client = BlockingClient::connect(cluster.client().timeout(PATIENCE)).unwrap();
     let mut rounds = Vec::new();
     for datagrams in 1.. {

@@ -150,7 +150,7 @@ fn start(container: u64) -> (Run, Cluster) {
     let mut cluster = Cluster::for_redis(names().len(), &[]);
     cluster.set_timing(if is_emulated() { Timing::Tolerant } else { Timing::Default });
     for (name, host) in names().iter().zip(&hosts) {
-        cluster.add_flags(name, &["--resp", &host.addr.to_string(), "--memory-share", "most"]);
+        cluster.add_flags(name, &["--resp", &host.addr.to_string()]);
         cluster.wrap(name, &host.cgroup.wrapper().iter().map(String::as_str).collect::<Vec<_>>());
     }
     cluster.start_all();

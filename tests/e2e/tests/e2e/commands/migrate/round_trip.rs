@@ -20,7 +20,7 @@ pub(super) fn seed() -> u64 {
 
 /// A new cluster, and a client of its Redis port. The settings that concern the tools are the defaults.
 fn new_cluster() -> (Cluster, redis::Client) {
-    let mut cluster = Cluster::unstarted(3, &[]);
+    let mut cluster = Cluster::unstarted(3, &["--partitions=64"]);
     let port = ports::address();
     cluster.add_flags("n1", &["--resp", &port]);
     cluster.start_all();
