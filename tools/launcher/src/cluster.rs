@@ -113,14 +113,15 @@ impl Cluster {
     }
 
     /// Like [`Cluster::unstarted`], for tests of the Redis port. With [`prebuilt`] daemons, the cluster has a key, as after
-    /// `haystackctl init`. If `HAYSTACK_IN_MEMORY` is set, it has none, and is in memory mode unless `flags` say otherwise.
+    /// `haystackctl init`. With unoptimized ones, which are slow enough, or if `HAYSTACK_IN_MEMORY` is set, it has none, and
+    /// is in memory mode unless `flags` say otherwise.
     pub fn for_redis(count: usize, flags: &[&str]) -> Self {
-        if std::env::var_os("HAYSTACK_IN_MEMORY").is_some() {
+        if prebuilt().is_none() || std::env::var_os("HAYSTACK_IN_MEMORY").is_some() {
             let has_mode = flags.iter().any(|flag| flag.starts_with("--durable"));
             let mode: &[&str] = if has_mode { &[] } else { &["--durable=false"] };
             return Self::unstarted(count, &[flags, mode].concat());
         }
-        Self::on_loopback(binary("haystackd"), count, flags, prebuilt().map(|_| new_cluster_key([7; 32])))
+        Self::on_loopback(binary("haystackd"), count, flags, Some(new_cluster_key([7; 32])))
     }
 
     /// Prepares `count` tolerant initial members on reserved loopback ports.

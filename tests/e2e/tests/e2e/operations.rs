@@ -25,7 +25,7 @@ struct Node {
 impl Node {
     fn start() -> Self {
         let metrics = ports::address();
-        let flags = ["--partitions", "4", "--replicas", "1", "--metrics", &metrics];
+        let flags = ["--partitions", "4", "--replicas", "1", "--durable=false", "--metrics", &metrics];
         Self { cluster: Cluster::bootstrap_keyed(binary("haystackd"), 1, &flags), metrics }
     }
 
