@@ -218,7 +218,7 @@ fn install_completes_its_own_cluster_and_changes_no_existing_file() {
     for (text, why) in [
         (&bundle[..bundle.len() - 3], "only part of one"),
         (&bundle.replace("7400", "7401").replace("6379", "6378"), "damaged or was edited"),
-        (&bundle.replace("\"version\": 1", "\"version\": 2"), "upgrade this host's package"),
+        (&bundle.replace("\"version\": 2", "\"version\": 3"), "upgrade this host's package"),
     ] {
         hosts.write("wrong", text);
         hosts.refuses("d", "install wrong", why);
