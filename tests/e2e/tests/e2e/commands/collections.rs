@@ -96,7 +96,8 @@ fn every_type_survives_a_dump_both_kinds_of_backup_and_a_salvage() {
 
     let small = Cluster::found(1, &["--memory-limit=1MiB"]);
     fails(&small, &format!("restore {frozen}"), 3, "`memory_limit`");
-    let (target, mut redis) = with_redis_port(&[]);
+    // Redelivery would move the restored claim to its queue.
+    let (target, mut redis) = with_redis_port(&["--resp-redeliver=false"]);
     for (line, input) in [
         (format!("restore {frozen}"), ""),
         (format!("restore --prefix= {paged}"), ""),
