@@ -15,8 +15,8 @@ from pathlib import Path
 
 from container import send_to_child
 from control_plane import CORE, NAMESPACE, PORT, ControlPlane, run, until
-from earlier_charts import earlier_charts
 from kubelet import DOMAIN
+from previous_chart import previous_chart
 from release import CHART, NAME, Release
 from writer import Redis
 
@@ -414,7 +414,7 @@ def certificate_of(release, pod):
 
 
 SCENARIOS = [
-    earlier_charts,
+    previous_chart,
     rolling_update,
     update_with_pod_down,
     scale_with_helm,

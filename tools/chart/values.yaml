@@ -67,8 +67,7 @@ monitoring:
 # Further keys of the daemon's config, such as `log_level: debug`, or `caches: ["1"]` to make database 1 a cache.
 config: {}
 
-# The daemon stores data in half of the first 1Gi of its memory limit, and in 70 % of the rest. It uses at most 8224MiB unless
-# `config` has `memory_ceiling: auto`.
+# The daemon stores data in half of the first 1Gi of its memory limit, and in 70 % of the rest.
 # Kubernetes makes the memory request equal to the limit.
 resources:
   requests: {cpu: 250m}
@@ -96,6 +95,3 @@ podSecurityContext:
 clusterDomain: cluster.local
 # The default is the release's name.
 fullnameOverride: ""
-
-# Do not set this. It tells these defaults from an earlier chart's, which `helm upgrade --reuse-values` keeps.
-defaultsVersion: 1

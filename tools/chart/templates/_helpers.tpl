@@ -80,7 +80,7 @@ securityContext:
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
 {{- end }}
 
-{{/* The daemon's settings that `config` cannot change. An empty one unsets a default of the image. Pod addresses
+{{/* The daemon's settings that `config` cannot change. An empty one disables a preset of the image. Pod addresses
 are reused, so `cluster` differs between releases: two that share a key would otherwise join or fence each other. */}}
 {{- define "haystack.settings" -}}
 {{- $tls := .Values.tls.existingSecret -}}
@@ -105,13 +105,11 @@ resp_tls_key: "{{ if $tls }}/secrets/tls/tls.key{{ end }}"
 insecure_resp_without_tls: "{{ if not $tls }}yes-i-know{{ end }}"
 {{- end }}
 
-{{/* The settings that `config` can change. New defaults belong in the image, since `image.tag` may name an earlier
-release whose daemon rejects them. */}}
+{{/* The settings that `config` can change. New defaults belong in the daemon, since `image.tag` may name the
+previous release, which rejects a key that it does not know. */}}
 {{- define "haystack.defaults" -}}
 zone: $(NODE_ZONE)
-partitions: auto
 rejoin_if_outdated: true
-resp_redeliver: unread
 {{- if .Values.tls.existingSecret }}
 resp_announce: $(POD_NAME).{{ include "haystack.domain" . }}
 {{- end }}
@@ -127,23 +125,13 @@ storage_fork: {{ . | quote }}
 {{- end }}
 
 {{/* "true" if the release gets a PodMonitor and a PrometheusRule. A namespace's admin may not even read those, and a
-forbidden `lookup` is fatal. So the StatefulSet records whether the release has them. Chart 0.5.0 had them by default. */}}
+forbidden `lookup` is fatal. So the StatefulSet records whether the release has them. */}}
 {{- define "haystack.isMonitored" -}}
 {{- $mode := toString (.Values.monitoring).prometheusOperator }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "haystack.name" .) }}
-{{- $version := dig "metadata" "labels" "app.kubernetes.io/version" "" $installed }}
-{{- $had := or (dig "metadata" "annotations" "stormy-haystack/monitored" "" $installed) (eq $version "0.5.0") }}
+{{- $had := dig "metadata" "annotations" "stormy-haystack/monitored" "" $installed }}
 {{- $isUsed := or $had (.Values.monitoring).labels }}
 {{- if eq $mode "true" }}true
 {{- else if or (eq $mode "auto") (and (eq $mode "ifUsed") $isUsed) }}{{ include "haystack.hasOperator" . }}
-{{- end }}
-{{- end }}
-
-{{/* `backup.caches`, if the operator has set it. Chart 0.5.0 had the default `false`, which --reuse-values presents like
-the operator's choice. In doubt, backups omit nothing, for which an image of 0.5.0 needs the setting. */}}
-{{- define "haystack.backupCaches" -}}
-{{- $caches := (.Values.backup).caches }}
-{{- if and (kindIs "bool" $caches) (or $caches .Values.defaultsVersion) }}{{ $caches }}
-{{- else if hasPrefix "0.5." (toString .Values.image.tag) }}true
 {{- end }}
 {{- end }}

@@ -1,4 +1,3 @@
-{{- /* An upgrade with --reuse-values from an earlier chart has no `backup`. */}}
 {{- if (.Values.backup).existingClaim }}
 {{- $name := printf "%s-backup" (include "haystack.name" . | trunc 45 | trimSuffix "-") }}
 {{- $backup := .Values.backup }}
@@ -14,8 +13,8 @@ stringData:
     dir = "/backups"
     keep = {{ int $backup.keep }}
     copy = {{ toJson $backup.copy }}
-    {{- with include "haystack.backupCaches" . }}
-    caches = {{ . }}
+    {{- if kindIs "bool" $backup.caches }}
+    caches = {{ $backup.caches }}
     {{- end }}
 ---
 apiVersion: batch/v1

@@ -1,4 +1,4 @@
-"""Whoever could install an earlier chart can install this one, and an upgrade keeps the release's monitoring."""
+"""An upgrade from the previous release's chart needs no further rights, and keeps the release's monitoring."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ NAME = "other"
 AS_TEAM = "--kube-as-user=team"
 
 
-def earlier_charts(release):
+def previous_chart(release):
     """Uses a second release without pods, in a cluster that has the Prometheus Operator's CRDs."""
     api = release.api
     for kind in "PodMonitor", "PrometheusRule":
@@ -29,15 +29,12 @@ def earlier_charts(release):
         assert is_monitored_after("upgrade", CHART, "--reset-values") == expected
     run("helm", "uninstall", NAME)
 
-    for version, chart in released_charts(api.scratch):
-        # Only this chart has needed more than the role `admin`.
-        expected = version == "0.5.0"
-        user = [] if expected else [AS_TEAM]
+    previous = archive_previous(api.scratch)
+    for expected, user in (False, [AS_TEAM]), (True, []):
+        choice = ["--set=monitoring.prometheusOperator=true"] if expected else []
         for values in "--reuse-values", "--reset-values":
-            assert is_monitored_after("install", chart, *user) == expected, version
-            # The second upgrade no longer sees which chart has installed the release.
-            for _ in range(2):
-                assert is_monitored_after("upgrade", CHART, values, *user) == expected, (version, values)
+            assert is_monitored_after("install", previous, *choice, *user) == expected
+            assert is_monitored_after("upgrade", CHART, values, *user) == expected, values
             run("helm", "uninstall", NAME)
 
 
@@ -51,9 +48,8 @@ def define(api, kind):
     until(f"{plural} are served", lambda: api.get(f"/apis/{GROUP}/v1/{plural}"))
 
 
-def released_charts(scratch):
-    for commit, version in map(str.split, Path("tests/releases").read_text().splitlines()):
-        if run("git", "ls-tree", commit, CHART):
-            archive = scratch / f"chart-{version}.tgz"
-            run("git", "archive", "--prefix=chart/", f"--output={archive}", f"{commit}:{CHART}")
-            yield version, archive
+def archive_previous(scratch):
+    commit, version = Path("tests/releases").read_text().split()[-2:]
+    archive = scratch / f"chart-{version}.tgz"
+    run("git", "archive", "--prefix=chart/", f"--output={archive}", f"{commit}:{CHART}")
+    return archive
