@@ -8,6 +8,7 @@ mod dns;
 mod environment;
 pub(crate) mod file;
 pub(crate) mod host;
+mod image;
 pub(crate) mod mandate;
 pub(crate) mod memory;
 mod names;
@@ -213,7 +214,8 @@ fn quoted(text: &str) -> String {
     format!("\"{}\"", escaped.collect::<String>())
 }
 
-/// Where the configuration comes from. Flags override variables, which override the file.
+/// Where the configuration comes from. Flags override variables, which override the file. The image's presets
+/// come last.
 #[derive(Clone, Default)]
 pub(crate) struct Source {
     pub(crate) file: Option<PathBuf>,
@@ -244,7 +246,8 @@ impl Source {
         host: &Host,
         (written, mut places): (Settings, Places),
     ) -> Result<Resolved, Failure> {
-        let mut settings = self.flags.clone().over(self.environment.over(written, &mut places));
+        let given = self.flags.clone().over(self.environment.over(written, &mut places));
+        let mut settings = self.environment.presets.under(given, &mut places);
         let is_loopback =
             |text: &str| matches!(text.parse(), Ok(Address::Ip(addr)) if addr.ip().is_loopback());
         if settings.key_file.is_none()

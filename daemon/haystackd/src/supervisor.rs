@@ -9,5 +9,6 @@ pub(crate) fn is_systemd() -> bool {
 
 /// Whether the daemon probably runs in a container. The image and the chart name its state directory in a variable.
 pub(crate) fn is_container() -> bool {
-    var_os("HAYSTACK_STATE_DIR").is_some() && !is_systemd()
+    ["HAYSTACK_PRESET_STATE_DIR", "HAYSTACK_STATE_DIR"].iter().any(|name| var_os(name).is_some())
+        && !is_systemd()
 }

@@ -7,6 +7,7 @@ use serde::Deserialize as _;
 use toml::{Table, Value};
 
 use super::file::{is_password, meant};
+use super::image::Presets;
 use super::places::{PASSWORD, PREFIX, Places, variable};
 use super::settings::is_list;
 use super::{KEYS, Settings};
@@ -20,6 +21,7 @@ const OTHER_USES: [&str; 4] = ["connect", "dumpable", "mutation", "test_timing"]
 pub(crate) struct Environment {
     /// Those that are not empty, by their names in the spelling of config keys.
     values: BTreeMap<String, OsString>,
+    pub(super) presets: Presets,
 }
 
 impl Environment {
@@ -33,13 +35,14 @@ impl Environment {
             Some((key, value))
         };
         let mut values: BTreeMap<_, _> = variables.into_iter().filter_map(own).collect();
+        let presets = Presets::take(&mut values);
         values.retain(|_, value| !value.is_empty());
-        Self { values }
+        Self { values, presets }
     }
 
     /// Whether the variables are the daemon's main configuration, rather than additions to a file or to flags.
     pub(super) fn is_primary(&self) -> bool {
-        self.values.contains_key("founders") || self.values.contains_key("seeds")
+        self.presets.exist || self.values.contains_key("founders") || self.values.contains_key("seeds")
     }
 
     /// The password of the Redis user `default`.
@@ -122,7 +125,7 @@ fn text_of(value: Value) -> String {
 }
 
 /// Passes a variable through the parser of its config key.
-fn parse(key: &str, value: &OsString) -> Result<Settings, String> {
+pub(super) fn parse(key: &str, value: &OsString) -> Result<Settings, String> {
     let text = value.to_str().ok_or("the value is not UTF-8 text")?.trim();
     // `docker run --env-file` and lists in Compose files keep the quotes that a shell would remove.
     let unquoted = ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote));

@@ -1,5 +1,6 @@
 mod advertise;
 mod environment;
+mod image;
 mod properties;
 mod transient;
 
