@@ -62,6 +62,8 @@ pub(crate) struct Resolved {
     pub(crate) names: Names,
     pub(crate) listen: SocketAddr,
     pub(crate) key_file: Option<PathBuf>,
+    /// Whether the port has no key, and the operator has accepted that anyone may use it.
+    pub(crate) is_open: bool,
     pub(crate) ceilings: memory::Ceilings,
     /// The time limit for moving replicas away before a stop. `None` unless `leave_on_stop` is set.
     pub(crate) leave_within: Option<Duration>,
@@ -196,7 +198,7 @@ impl fmt::Display for Resolved {
             writeln!(f, "metrics = \"{addr}\"")?;
         }
         self.resp.iter().try_for_each(|resp| resp.fmt(f))?;
-        if !self.listen.ip().is_loopback() && node.keys.is_empty() {
+        if self.is_open {
             writeln!(f, "insecure_listen_without_key = \"{INSECURE_WORDS}\"")?;
         }
         writeln!(f, "log_level = \"{}\"", self.levels)?;

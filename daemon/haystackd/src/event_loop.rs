@@ -53,6 +53,7 @@ use crate::config::memory::Ceilings;
 use crate::config::{Names, Source};
 use crate::error::Failure;
 use crate::footprint;
+use crate::gate::{Gate, Gated};
 use crate::heap::Janitor;
 use crate::identity_file::{IdentityFile, Writer};
 use crate::inflow::{BATCH, Inflow};
@@ -144,6 +145,8 @@ pub(crate) struct Parts {
     pub(crate) clock: Clock,
     /// The bound socket.
     pub(crate) socket: Lendable<Socket>,
+    /// The guard of a socket that has no key.
+    pub(crate) gate: Option<Gate>,
     pub(crate) busy_poll: BusyPoll,
     /// The stop and reload signals. Their handlers are installed before the node starts.
     pub(crate) signals: Signals,
@@ -170,6 +173,13 @@ pub(crate) struct Parts {
     /// The configuration at startup, as `check-config` prints it.
     pub(crate) shown: String,
     pub(crate) log: Logger,
+}
+
+impl Parts {
+    /// Call this when the users or the members may have changed.
+    fn review_gate(&mut self) {
+        self.gate.iter_mut().for_each(|gate| gate.review(&self.node, self.config.local.users.is_some()));
+    }
 }
 
 /// The signals to catch: SIGTERM and SIGINT stop the daemon, and SIGHUP reloads its configuration.
@@ -266,6 +276,7 @@ impl EventLoop {
         let lanes = start_lanes(&parts, &waker)?;
         let shared_writer = start_shared_writer(&parts, &waker)?;
         parts.node.handle_shared_stored(now, shared_writer.stored.version);
+        parts.review_gate();
         Ok(Self {
             parts,
             poll,
@@ -422,8 +433,9 @@ impl EventLoop {
         // Datagrams have no arrival times, so only a missed deadline shows since when there has been work.
         self.starved += begun.saturating_since(due.unwrap_or(begun).max(self.now) + TIMER_PRECISION);
         self.counters.late += u64::from(late);
-        let Parts { node, socket, clock, .. } = &mut self.parts;
-        let mut now = self.inflow.receive(socket, &|| clock.now(), begun, late, &mut **node)?;
+        let Parts { node, socket, gate, clock, .. } = &mut self.parts;
+        let mut gated = Gated { node, gate: gate.as_mut() };
+        let mut now = self.inflow.receive(socket, &|| clock.now(), begun, late, &mut gated)?;
         if let Some(channel) = &self.channel {
             let (received, arrival) = channel.deliver(node, *clock);
             self.inflow.arrivals.received += received;

@@ -6,7 +6,6 @@
 
 use std::net::SocketAddr;
 
-use haystack_core::node::Node;
 use haystack_core::stats::counters;
 use haystack_wire::Instant;
 use haystack_wire::keys::Role;
@@ -45,16 +44,6 @@ pub(crate) trait Receiver {
     /// The role of the link at `addr`, if there is one.
     fn role_at(&self, addr: SocketAddr) -> Option<Role>;
     fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]);
-}
-
-impl Receiver for Node {
-    fn role_at(&self, addr: SocketAddr) -> Option<Role> {
-        Self::role_at(self, addr)
-    }
-
-    fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
-        Self::handle_datagram(self, now, from, datagram);
-    }
 }
 
 /// The event loop's receive path. An iteration takes `BUDGET` datagrams before it sends.

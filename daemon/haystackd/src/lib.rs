@@ -28,6 +28,7 @@ mod error;
 mod event_loop;
 mod footprint;
 pub mod fuzz;
+mod gate;
 mod heap;
 mod identity_file;
 mod inflow;

@@ -225,7 +225,7 @@ impl Listeners {
             "login" => config.users.is_some(), "users" => config.users.as_ref().map_or(0, Users::count),
             "tls" => config.tls.is_some(), "threads" => config.threads,
             "max_connections" => limit.count, "limited_by" => connection_limit::explain(limit.bottleneck).1);
-        config.warnings(&node.keys, unix_millis()).for_each(|warning| warn!(log, "{}", warning));
+        config.warnings(unix_millis()).for_each(|warning| warn!(log, "{}", warning));
         Ok(RedisPort {
             threads,
             pool,
@@ -299,7 +299,7 @@ impl RedisPort {
 
     /// Takes the reloaded users, certificate and connection limit, for [`Self::configure`]. Turning off authentication or TLS
     /// needs a restart, because the new config may be safe only for its own listen addresses, and the old ones are still bound.
-    pub(crate) fn reload(&mut self, keys: &KeyRing, new: Option<Resp>) {
+    pub(crate) fn reload(&mut self, new: Option<Resp>) {
         if let Some(new) = new {
             self.granted = connection_limit::grant(new.max_connections, self.config.threads, &self.log);
             self.config.users = new.users.or(self.config.users.take());
@@ -309,7 +309,7 @@ impl RedisPort {
             .users
             .iter()
             .for_each(|users| info!(self.log, "Redis users loaded"; "users" => users.count()));
-        self.config.warnings(keys, unix_millis()).for_each(|warning| warn!(self.log, "{}", warning));
+        self.config.warnings(unix_millis()).for_each(|warning| warn!(self.log, "{}", warning));
     }
 
     /// The users of the host's own files, if the port requires a login.

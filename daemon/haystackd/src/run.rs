@@ -16,6 +16,7 @@ use crate::clock::{Clock, unix_millis};
 use crate::config::{self, Environment, Resolved, Source};
 use crate::error::{Failure, Problem};
 use crate::event_loop::{CAUGHT, End, EventLoop, Parts};
+use crate::gate::Gate;
 use crate::identity_file::{IdentityFile, interruptible};
 use crate::local::Lendable;
 use crate::logging::{self, Format};
@@ -158,6 +159,7 @@ fn serve(
     // Busy polling gains nothing on a single core.
     let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
     let busy_poll = if has_cores { resolved.busy_poll } else { Duration::ZERO };
+    let gate = (node.keys().is_empty() && !resolved.is_open).then(|| Gate::new(clock, log.clone()));
     let names = resolved.names;
     let parts = Parts {
         node: Lendable::new(node),
@@ -165,6 +167,7 @@ fn serve(
         ceilings: resolved.ceilings,
         clock,
         socket: Lendable::new(socket),
+        gate,
         busy_poll: BusyPoll::new(busy_poll),
         signals,
         persisted,
@@ -213,7 +216,7 @@ fn log_start(resolved: &Resolved, memory_limit: u64, socket: &Socket, log: &Logg
         );
     }
     resolved.warnings.iter().for_each(|text| warn!(log, "{text}"));
-    if node.keys.is_empty() && !resolved.listen.ip().is_loopback() {
+    if resolved.is_open {
         warn!(
             log,
             "running without a key: anyone who can reach this port can read, change and delete all data"
@@ -252,7 +255,7 @@ pub(crate) fn check_config(file: Option<PathBuf>) -> Result<(), Failure> {
     } else {
         String::new()
     };
-    let of_port = resolved.resp.iter().flat_map(|resp| resp.warnings(&resolved.node.keys, unix_millis()));
+    let of_port = resolved.resp.iter().flat_map(|resp| resp.warnings(unix_millis()));
     for text in resolved.warnings.iter().cloned().chain(of_port) {
         warning += &format!("\n# warning: {text}");
     }

@@ -25,6 +25,7 @@ use super::secret::read_keys;
 use super::values::{Threads, auto_threads};
 use super::{INSECURE_WORDS, METRICS_PORT, Partitions, Resolved, Settings, Size, mandate};
 use crate::error::{Failure, Problem, Problems};
+use crate::gate;
 
 /// The default `leave_within` in seconds, enough for 60 GiB at 100 MiB/s.
 const LEAVE_WITHIN: u32 = 600;
@@ -58,6 +59,11 @@ pub(crate) fn resolve_on(
     let key_file = settings.key_file.as_ref().map(|file| check.path("key_file", file));
     let keys = key_file.as_deref().and_then(|path| check.accept("key_file", read_keys(path)));
     check.exposure(listen, keys.as_ref(), settings.insecure_listen_without_key.as_deref());
+    let is_open = key_file.is_none() && settings.insecure_listen_without_key.is_some();
+    if key_file.is_none() && !is_open && resp.as_ref().is_some_and(|resp| resp.users.is_some()) {
+        check.gate();
+        node.tags.push((gate::LOGIN_TAG.to_owned(), String::new()));
+    }
     let instance = settings.instance.as_deref().and_then(|text| check.instance(text));
     let daemons = instance.map_or(1, |(_, count)| count);
     let ceilings = check.memory(&settings, daemons, &mut node);
@@ -142,6 +148,7 @@ pub(crate) fn resolve_on(
         names,
         listen,
         key_file,
+        is_open,
         ceilings,
         leave_within,
         busy_poll,
@@ -251,6 +258,14 @@ impl Check<'_> {
     /// Returns the value, or records the problem with `key`.
     pub(super) fn accept<T>(&mut self, key: &str, result: Result<T, String>) -> Option<T> {
         result.map_err(|problem| self.wrong(key, problem)).ok()
+    }
+
+    /// Rejects a Redis password that any account could bypass, because the native port cannot be closed to them.
+    fn gate(&mut self) {
+        if let Err(error) = gate::probe() {
+            let problem = format!("cannot close the native port to other accounts of this host ({error})");
+            self.wrong("key_file", format!("{problem}: {}", gate::REMEDY));
+        }
     }
 
     /// Rejects a non-loopback listener without a key, unless explicitly allowed: anyone who reached the port would have

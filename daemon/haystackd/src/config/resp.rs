@@ -8,7 +8,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use haystack_input::units::format_millis;
 use haystack_resp::{Port, Users, limits};
-use haystack_wire::keys::KeyRing;
 use haystack_wire::message::membership::{RESP_ANNOUNCE_TAG, RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG};
 
 use super::places::PASSWORD;
@@ -69,7 +68,7 @@ impl Resp {
 
     /// Warnings about valid but probably unintended settings. An expired certificate is only a warning, so that the
     /// node can still start.
-    pub(crate) fn warnings(&self, keys: &KeyRing, unix_ms: u64) -> impl Iterator<Item = String> + use<> {
+    pub(crate) fn warnings(&self, unix_ms: u64) -> impl Iterator<Item = String> + use<> {
         let expiry = self.tls.as_ref().and_then(|tls| tls.expiry);
         let now = UNIX_EPOCH + Duration::from_millis(unix_ms);
         let expiry = expiry.filter(|at| *at < now + RENEWAL).map(|at| {
@@ -77,11 +76,7 @@ impl Resp {
             let at = humantime::format_rfc3339_seconds(at);
             format!("the certificate in `resp_tls_cert` {verb} at {at}; renew it, and reload the daemon")
         });
-        let has_users_file = self.files.iter().any(|(key, _)| *key == "resp_users");
-        let bypass = (has_users_file && keys.is_empty()).then(|| {
-            "`resp_users` protects only the Redis port; set `key_file`, or native clients can access all keys".to_owned()
-        });
-        expiry.into_iter().chain(bypass).chain(self.sentinel.warning())
+        expiry.into_iter().chain(self.sentinel.warning())
     }
 
     /// A listen address that other hosts can reach, with its config key.

@@ -246,8 +246,8 @@ settings! {
     /// text
     #[structopt(long, value_name = "WORDS")]
     insecure_resp_without_tls: Option<String>,
-    /// Set to `yes-i-know` to listen on a non-loopback address without a key. Anyone who can reach the port can then
-    /// read, change and delete all data
+    /// Set to `yes-i-know` to serve other hosts without a key, or other accounts despite a Redis password. Anyone who can
+    /// reach the port can then read, change and delete all data
     #[structopt(long, value_name = "WORDS")]
     insecure_listen_without_key: Option<String>,
     /// Log level: error, warning, info, debug or trace (debug builds only), with optional overrides per component, as in

@@ -27,6 +27,9 @@ impl EventLoop {
             if let Some(redis) = &mut self.parts.redis {
                 redis.handle_event(&event);
             }
+            if matches!(event, Event::Cluster(_) | Event::Standing { .. } | Event::Ready) {
+                self.parts.review_gate();
+            }
             let Parts { reporter, log, .. } = &self.parts;
             match event {
                 Event::Ready => {

@@ -108,7 +108,7 @@ impl EventLoop {
             later.push("memory_ceiling".to_owned());
         }
         *ceilings = new.ceilings;
-        redis.iter_mut().for_each(|redis| redis.reload(&config.keys, new.resp.clone()));
+        redis.iter_mut().for_each(|redis| redis.reload(new.resp.clone()));
         config.local =
             LocalConfig { users: redis.as_ref().and_then(RedisPort::file_users), ..new.node.local };
         if config.memory_limit != new.node.memory_limit {

@@ -32,6 +32,7 @@ impl EventLoop {
         config.memory.raise_ceiling(ceilings.for_limit(node.memory_limit()));
         self.questions.iter().for_each(|port| port.set_keys(node.keys().clone()));
         redis.iter_mut().for_each(|redis| redis.configure(node));
+        self.parts.review_gate();
         self.store_shared(self.now);
     }
 
