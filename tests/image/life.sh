@@ -9,6 +9,8 @@
 : "${work:?}"
 password=pw-$RANDOM-$RANDOM-$RANDOM
 status=
+# The entry point's arguments for `start`, in place of the image's.
+arguments=()
 
 die() { echo "FAILED: $*" >&2 && exit 1; }
 step() { echo "--- $* (at $SECONDS s)"; }
@@ -67,6 +69,17 @@ life() {
   inside haystackctl key new | install -m 400 -o 10001 /dev/stdin "${data:?}/cluster.key"
   signal TERM
   ends_with 0
+
+  step "a mounted config overrides the presets"
+  echo 'resp = "127.0.0.1:6380"' > "$data/haystackd.toml"
+  arguments=(run --config /data/haystackd.toml)
+  start second "HAYSTACK_RESP_PASSWORD=$password"
+  arguments=()
+  await healthy
+  expect 'Connection refused|closed the connection|reset by peer' "$(redis ping)"
+  signal TERM
+  ends_with 0
+  expect 'addr: 127.0.0.1:6380' "$(cat "$work/log")"
 
   step "the health check follows a cluster key"
   start second "HAYSTACK_RESP_PASSWORD=$password" HAYSTACK_KEY_FILE=/data/cluster.key 'HAYSTACK_LISTEN=[::]:7400'

@@ -250,6 +250,7 @@ impl Source {
     ) -> Result<Resolved, Failure> {
         let given = self.flags.clone().over(self.environment.over(written, &mut places));
         let mut settings = self.environment.presets.under(given, &mut places);
+        self.environment.presets.check_volume(host, &settings, &mut places);
         let is_loopback =
             |text: &str| matches!(text.parse(), Ok(Address::Ip(addr)) if addr.ip().is_loopback());
         if settings.key_file.is_none()

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
+use std::path::Path;
 
 use super::environment::parse;
+use super::host::Host;
 use super::places::Places;
 use super::{KEYS, Settings};
 
@@ -50,5 +52,21 @@ impl Presets {
             }
         }
         settings
+    }
+
+    /// Rejects a config file that would start an empty node beside the one in the image's volume.
+    pub(super) fn check_volume(&self, host: &Host, settings: &Settings, places: &mut Places) {
+        let key = "state_dir";
+        let Some((volume, dir)) = self.values.get(key).map(Path::new).zip(settings.state_dir.as_ref()) else {
+            return;
+        };
+        let has_node = |dir: &Path| (host.members)(dir).is_some();
+        if places.lines.contains_key(key) && has_node(volume) && !has_node(&places.base(key).join(dir)) {
+            let text = format!(
+                "this directory has no node, but {} has one: remove `state_dir` from the file to keep that data",
+                volume.display()
+            );
+            places.invalid(key, text);
+        }
     }
 }

@@ -59,3 +59,10 @@ fn variables_replace_or_disable_presets() {
     assert!(resolved.metrics.is_none() && resolved.node.keys.is_cluster());
     assert!(load(&[("INSECURE_RESP_WITHOUT_TLS", "")], "").unwrap_err().to_string().contains("without TLS"));
 }
+
+#[test]
+fn mounted_config_does_not_abandon_the_node_in_the_volume() {
+    let used = [("PRESET_STATE_DIR", "/member")];
+    assert!(load(&used, "state_dir = '/mine'").unwrap_err().to_string().contains("/member has one"));
+    assert!(load(&used, "state_dir = '/other/member'").is_ok());
+}
