@@ -1,5 +1,5 @@
 //! Closes a native port that has no key to the other accounts of this host, once the cluster has a Redis password
-//! (docs/security.md#the-redis-port).
+//! (docs/security.md#threat-model).
 //!
 //! Such a port is on loopback, so every sender has a socket on this host, whose owner the kernel knows. Nothing changes on
 //! the wire: peers and clients of any release pass if they run as root or as the daemon's account.
@@ -13,6 +13,7 @@ use haystack_core::node::Node;
 use haystack_wire::Instant;
 use haystack_wire::datagram::{Peeked, peek};
 use haystack_wire::keys::Role;
+use haystack_wire::message::membership::{Member, RESP_CLUSTER_TAG, RESP_TAG};
 use slog::{Logger, info, warn};
 
 use crate::clock::Clock;
@@ -60,10 +61,8 @@ impl Gate {
 
     /// Closes the port if this daemon requires a login, or if the node knows of users elsewhere.
     pub(crate) fn review(&mut self, node: &Node, requires_login: bool) {
-        let has_users = || {
-            node.shared().users.iter().any(|entry| !entry.user.hashes.is_empty())
-                || node.members().any(|member| member.meta.tag(LOGIN_TAG).is_some())
-        };
+        let has_users =
+            || node.shared().users.iter().any(|entry| !entry.user.hashes.is_empty()) || is_announced(node);
         if !self.is_closed && (requires_login || has_users()) {
             self.is_closed = true;
             info!(self.log, "the cluster has Redis users and no key, so the native port serves only root and the daemon's account";
@@ -120,6 +119,18 @@ impl Gate {
         }
         is_due
     }
+}
+
+/// Whether a daemon that has just got these `tags` must restart to close the native port of a peer. Gossip carries the tags of
+/// its start, and a peer without a Redis port has no login of its own.
+pub(crate) fn needs_restart(node: &Node, tags: &[(String, String)]) -> bool {
+    let has_port =
+        |member: &Member| [RESP_TAG, RESP_CLUSTER_TAG].iter().any(|tag| member.meta.tag(tag).is_some());
+    tags.iter().any(|(tag, _)| tag == LOGIN_TAG) && !is_announced(node) && !node.members().all(has_port)
+}
+
+fn is_announced(node: &Node) -> bool {
+    node.members().any(|member| member.meta.tag(LOGIN_TAG).is_some())
 }
 
 /// The node behind its gate, if it has one.

@@ -11,6 +11,7 @@ use slog::{error, info, warn};
 use super::{EventLoop, Parts};
 use crate::config::Resolved;
 use crate::error::Failure;
+use crate::gate;
 use crate::logging;
 use crate::resolver::Resolver;
 use crate::resp::RedisPort;
@@ -103,6 +104,9 @@ impl EventLoop {
             Ok(()) => config.keys = new.node.keys,
             // The node refused the keys: adding the first key to a cluster needs a restart.
             Err(_) => later.push("key_file".to_owned()),
+        }
+        if gate::needs_restart(node, &new.node.tags) {
+            later.push("resp_users".to_owned());
         }
         if new.ceilings.is_below(config.memory.ceiling()) {
             later.push("memory_ceiling".to_owned());
