@@ -263,6 +263,9 @@ pub enum SharedMessage {
 }
 
 impl User {
+    /// The user of a client that sends no name.
+    pub const DEFAULT_NAME: &str = "default";
+
     /// Whether `name` may be a user's name.
     ///
     /// # Errors
@@ -273,6 +276,12 @@ impl User {
             return Ok(());
         }
         Err(format!("invalid user name {name:?}: use 1 to {USER_NAME_LIMIT} letters, digits and -_.@"))
+    }
+
+    /// Whether its password comes from a host's variable or password file. The salt of such a hash begins with `host`. The
+    /// rest differs between hosts and between starts, so a comparison says nothing about the password.
+    pub fn has_host_password(&self) -> bool {
+        self.hashes.iter().any(|hash| hash.split(':').nth(2).is_some_and(|salt| salt.starts_with("686f7374")))
     }
 
     /// A digest of all fields.
@@ -350,6 +359,7 @@ impl SharedConfig {
     /// Whether a host's files have a change of this user that is not in effect.
     pub fn ignores_user(&self, local: &User) -> bool {
         self.entry(&local.name)
+            .filter(|_| !local.has_host_password())
             .is_some_and(|it| it.user != *local && it.replaces != Some(local.fingerprint()))
     }
 

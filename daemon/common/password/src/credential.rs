@@ -14,6 +14,8 @@ const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).expect("it is not zero")
 /// What a file may ask for. The minimum is that of RFC 8018, and the maximum bounds the time of one login.
 const ITERATIONS_RANGE: RangeInclusive<u32> = 1000..=5_000_000;
 const SALT_BYTES: usize = 16;
+/// The start of the salt of a host's password. `User::has_host_password` in `haystack-wire` recognizes it too.
+const HOST_MARK: &[u8] = b"host";
 
 /// The second word of a line in a users file: `sha256:HASH` or `pbkdf2-sha256:ITERATIONS:SALT:HASH`.
 #[derive(Clone, PartialEq, Eq)]
@@ -37,6 +39,23 @@ impl Credential {
     /// A slow hash, for a chosen password. `salt` must be random.
     pub fn of_password(password: &[u8], salt: [u8; SALT_BYTES]) -> Self {
         Self::derive(Some(Stretch { iterations: ITERATIONS, salt }), password)
+    }
+
+    /// A slow hash of the password in a host's variable or password file, unless that holds such a hash already.
+    pub fn of_host_password(password: &[u8], random: [u8; SALT_BYTES]) -> Self {
+        let mut salt = random;
+        salt[..HOST_MARK.len()].copy_from_slice(HOST_MARK);
+        Self::parse_salted(password).unwrap_or_else(|| Self::of_password(password, salt))
+    }
+
+    /// The slow hash that `text` spells, if any.
+    pub fn parse_salted(text: &[u8]) -> Option<Self> {
+        str::from_utf8(text).ok()?.parse().ok().filter(Self::is_slow)
+    }
+
+    /// Whether [`of_host_password`](Self::of_host_password) has made it.
+    pub fn is_of_host(&self) -> bool {
+        self.stretch.is_some_and(|it| it.salt.starts_with(HOST_MARK))
     }
 
     fn derive(stretch: Option<Stretch>, secret: &[u8]) -> Self {

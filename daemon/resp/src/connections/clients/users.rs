@@ -12,9 +12,6 @@ use haystack_password::Credential;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::shared;
 
-/// The user of a client that sends no name.
-const DEFAULT_NAME: &str = "default";
-
 /// A line of the users file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
@@ -36,6 +33,8 @@ pub struct Users {
     /// The users that have a second password, with that password.
     changing: BTreeMap<String, Arc<User>>,
     decoy: Option<Credential>,
+    /// The fast hash of the host's password, if a salted one has just taken its place.
+    superseded: Option<Credential>,
 }
 
 impl User {
@@ -61,7 +60,7 @@ impl User {
     /// The user of all connections on a port without a users file.
     pub(crate) fn unrestricted() -> Self {
         Self {
-            name: DEFAULT_NAME.to_owned(),
+            name: shared::User::DEFAULT_NAME.to_owned(),
             credential: Credential::of_token(b"").decoy(),
             rights: Rights::ALL,
             prefixes: vec![Bytes::new()],
@@ -157,7 +156,7 @@ impl Users {
     fn of(by_name: BTreeMap<String, (usize, Arc<User>)>, changing: BTreeMap<String, Arc<User>>) -> Self {
         let all = by_name.values().map(|(_, user)| user).chain(changing.values());
         let decoy = all.map(|user| &user.credential).find(|it| it.is_slow()).map(Credential::decoy);
-        Self { by_name, changing, decoy }
+        Self { by_name, changing, decoy, superseded: None }
     }
 
     /// The users that these records describe. A hash that cannot be read lets nobody in.
@@ -187,7 +186,8 @@ impl Users {
         self.iter().map(record).collect()
     }
 
-    /// Adds the user `default` with all rights, at line 0. The hash is a fast one, since the password's own file is in the clear.
+    /// Adds the user `default` with all rights, at line 0. `password` may be a salted hash. Otherwise the user gets a fast
+    /// one, which must never be stored.
     ///
     /// # Errors
     /// If the password is empty, or the file already has that user.
@@ -195,13 +195,25 @@ impl Users {
         if password.is_empty() {
             return Err("the password is empty".to_owned());
         }
-        let user = User { credential: Credential::of_token(password), ..User::unrestricted() };
-        match self.by_name.insert(DEFAULT_NAME.to_owned(), (0, Arc::new(user))) {
+        let credential = Credential::parse_salted(password).unwrap_or_else(|| Credential::of_token(password));
+        let user = User { credential, ..User::unrestricted() };
+        match self.by_name.insert(shared::User::DEFAULT_NAME.to_owned(), (0, Arc::new(user))) {
             None => Ok(self),
             Some((line, _)) => Err(format!(
                 "line {line} of the users file also defines the user `default`: remove that line, or unset this password"
             )),
         }
+    }
+
+    /// The user that [`with_default_password`](Self::with_default_password) has added to those of a file.
+    pub fn host_user(&self) -> Option<&User> {
+        self.iter().find(|(line, _)| *line == 0).map(|(_, user)| user)
+    }
+
+    /// Keeps the connections that have logged in with this hash of the host's password, if a salted one replaces it.
+    #[must_use]
+    pub fn superseding(self, superseded: Option<Credential>) -> Self {
+        Self { superseded, ..self }
     }
 
     /// The number of users.
@@ -221,7 +233,9 @@ impl Users {
 
     /// The current rights of a user who has authenticated earlier, unless its token or password has changed.
     pub(crate) fn renew(&self, user: &User) -> Option<Arc<User>> {
-        self.named(user.name.as_bytes()).find(|new| new.credential == user.credential).cloned()
+        let is_superseded = self.superseded.as_ref() == Some(&user.credential);
+        let is_same = |new: &Credential| *new == user.credential || is_superseded && new.is_of_host();
+        self.named(user.name.as_bytes()).find(|new| is_same(&new.credential)).cloned()
     }
 
     /// The user with this name, once for each of its passwords, the older first.
