@@ -240,7 +240,8 @@ class Pod:
         """The files of one source of a projected volume."""
         if source := part.get("secret"):
             data = self.api.get(f"{CORE}/secrets/{source['name']}")["data"]
-            return [(name, base64.b64decode(content)) for name, content in data.items()]
+            items = source.get("items") or [{"key": key, "path": key} for key in data]
+            return [(item["path"], base64.b64decode(data[item["key"]])) for item in items]
         if token := part.get("serviceAccountToken"):
             request = {"spec": {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": self.name}}}
             path = f"{CORE}/serviceaccounts/{self.spec['serviceAccountName']}/token"

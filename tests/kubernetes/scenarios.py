@@ -245,14 +245,21 @@ def scheduled_backup(release):
     release.cluster_ids.clear()
     volume = release.kubelet.volumes.mount("backups", 0)
     (backup,) = volume.glob("*-keys")
+    files = [file for file in backup.rglob("*") if file.is_file()]
+    assert not [file for file in files if secret["password"].encode() in file.read_bytes()]
     apply("secret", "generic", "saved", *(f"--from-file={backup}/config/{name}" for name in secret))
     run("umount", volume)
     release.helm("install", {"auth.existingSecret": "saved"})
     until("the new cluster is healthy", lambda: release.healthy_status(3))
     run_backup_job(release, "restore", args=["restore", f"/backups/{backup.name}"])
-    release.writer.is_paused = False
-    assert release.secret() == secret
+    assert Redis(release.pod(2).address).call("AUTH", secret["password"]) == "OK"
     assert Redis(release.pod(2).address).call("AUTH", "worker", password) == "OK"
+    assert not accepts(lambda: release.connect(release.pod(2).address)), "the hash works as a password"
+    # The writer takes its password from the Secret.
+    apply("secret", "generic", "saved", *(f"--from-literal={name}={text}" for name, text in secret.items()))
+    for pod in release.kubelet.pods.values():
+        until("the password is reloaded", lambda pod=pod: accepts(lambda: release.connect(pod.address)))
+    release.writer.is_paused = False
 
 
 def restore(release):

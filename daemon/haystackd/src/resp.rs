@@ -4,6 +4,7 @@
 //! [local channel](crate::local).
 
 mod buffers;
+mod host_password;
 mod inspections;
 mod listener;
 mod liveness;
@@ -49,6 +50,7 @@ use crate::connection_limit::{self, Overload};
 use crate::error::Failure;
 use crate::local::Channel;
 use crate::random;
+use host_password::HostPassword;
 use inspections::Inspections;
 use listener::Listener;
 use node_stats::Sampler;
@@ -78,6 +80,7 @@ pub(crate) struct RedisPort {
     config: Resp,
     /// A digest of the users in effect.
     users: u64,
+    host_password: HostPassword,
     /// The most connections that the setting and the file descriptors allow.
     granted: ConnectionLimit,
     overload: Overload,
@@ -231,6 +234,7 @@ impl Listeners {
             pool,
             ended,
             users: 0,
+            host_password: HostPassword::default(),
             granted,
             overload: Overload::default(),
             excused_at: Instant::ZERO,
@@ -293,6 +297,7 @@ impl RedisPort {
         refusal
             .into_iter()
             .chain(overload)
+            .chain(self.host_password.finding())
             .chain(self.config.tls.as_ref().and_then(|tls| terms::validity(tls, date)))
             .collect()
     }
@@ -303,6 +308,7 @@ impl RedisPort {
         if let Some(new) = new {
             self.granted = connection_limit::grant(new.max_connections, self.config.threads, &self.log);
             self.config.users = new.users.or(self.config.users.take());
+            self.config.records = new.records.or(self.config.records.take());
             self.config.tls = self.config.tls.take().map(|old| new.tls.unwrap_or(old));
         }
         self.config
@@ -314,12 +320,14 @@ impl RedisPort {
 
     /// The users of the host's own files, if the port requires a login.
     pub(crate) fn file_users(&self) -> Option<Vec<User>> {
-        self.config.users.as_ref().map(Users::to_records)
+        self.config.records.clone()
     }
 
     /// Gives the threads the keys, users, certificate and limits that are in effect.
     pub(crate) fn configure(&mut self, node: &Node) {
-        let file_users = self.file_users();
+        // With the fast hash of the host's password, the digest is the same on all hosts that have that password.
+        let file_users = self.config.users.as_ref().map(Users::to_records);
+        let superseded = self.host_password.follow(self.config.users.as_ref(), node.shared());
         let records = file_users.as_ref().map(|users| node.shared().users_over(users));
         self.users = terms::digest_of(records.as_deref().unwrap_or_default());
         self.pool.set_capacity(self.granted, node.memory_limit());
@@ -331,7 +339,7 @@ impl RedisPort {
         self.configured = Some(confirmation);
         self.threads.broadcast(&Order::Configure {
             keys: node.keys().clone(),
-            users: records.map(Users::from_records),
+            users: records.map(|records| Users::from_records(records).superseding(superseded)),
             tls: self.config.tls.as_ref().map(|tls| Arc::clone(&tls.config)),
             memory_limit: node.memory_limit(),
             is_informed: self.informed_in.is_some() && self.informed_in == node.cluster(),

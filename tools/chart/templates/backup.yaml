@@ -60,13 +60,15 @@ spec:
           volumes:
             - {name: backups, persistentVolumeClaim: {claimName: {{ quote $backup.existingClaim }}}}
             - {name: tmp, emptyDir: {}}
-            # Each backup includes these files. Mode 288 is 0440.
+            # Each backup includes these files, but only a salted hash of the password. Mode 288 is 0440.
             - name: secrets
               projected:
                 defaultMode: 288
                 sources:
                   - secret: {name: {{ quote $name }}}
-                  - secret: {name: {{ include "haystack.secret" . | quote }}}
+                  - secret:
+                      name: {{ include "haystack.secret" . | quote }}
+                      items: [{key: cluster.key, path: cluster.key}, {key: password, path: password}]
                   {{- with .Values.tls.existingSecret }}
                   - secret: {name: {{ quote . }}}
                   {{- end }}

@@ -10,6 +10,7 @@ use haystack_status::Omission;
 use haystack_wire::message::shared::{BACKUP_ISOLATION, SHARED_FILE, SharedConfig};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::backup_passwords::{self, PasswordFiles};
 use crate::backup_settings::Settings;
 use crate::context::say;
 use crate::failure::Failure;
@@ -142,6 +143,10 @@ pub(crate) fn add_config(
 ) -> io::Result<()> {
     let copy = folder.join(CONFIG_COPY);
     create(&copy)?;
+    // The named settings are among the others. Apart from the cache rules, the extension concerns only this cluster.
+    let mut saved = shared.clone().without_extension();
+    saved.extension.caches.clone_from(&shared.extension.caches);
+    let password_files = PasswordFiles::of(config_dir);
     for entry in fs::read_dir(config_dir)? {
         let name = entry?.file_name();
         let path = config_dir.join(&name);
@@ -153,6 +158,14 @@ pub(crate) fn add_config(
             (name == CLUSTER_KEY).then(|| instances::rotated_keys(config_dir)).flatten()
         {
             write(&copy.join(name), text.as_bytes())?;
+        } else if password_files.contains(&path) {
+            match backup_passwords::salt(&path, &mut saved)? {
+                Some(hash) => write(&copy.join(name), hash.as_bytes())?,
+                None => say(&format!(
+                    "warning: the backup omits {}, which holds no valid password",
+                    path.display()
+                )),
+            }
         } else if name == BOOTSTRAP {
             // A host that is set up from these files by hand must not found an empty cluster.
             write(&copy.join(name), b"bootstrap = \"restore\"\n")?;
@@ -160,9 +173,6 @@ pub(crate) fn add_config(
             write(&copy.join(name), &fs::read(path)?)?;
         }
     }
-    // The named settings are among the others. Apart from the cache rules, the extension concerns only this cluster.
-    let mut saved = shared.clone().without_extension();
-    saved.extension.caches.clone_from(&shared.extension.caches);
     write(&folder.join(SHARED_FILE), &saved.to_file())?;
     write(&folder.join(SETTINGS), settings.to_text().as_bytes())?;
     write(&folder.join(CHECKSUMS), checksums(folder).as_bytes())?;

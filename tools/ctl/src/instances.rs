@@ -55,6 +55,7 @@ pub(crate) struct Config {
     memory_ceiling: Option<toml::Value>,
     memory_share: Option<toml::Value>,
     pub(crate) resp_announce: Option<String>,
+    pub(crate) resp_password_file: Option<PathBuf>,
     pub(crate) resp_tls_cert: Option<String>,
     resp_sentinel_names: Vec<String>,
 }

@@ -12,6 +12,7 @@
 //! `commands.rs` dispatches the commands that `cli.rs` declares. Those that copy data call [`haystack_copy`].
 
 mod backup_folder;
+mod backup_passwords;
 mod backup_settings;
 mod cli;
 mod clock;

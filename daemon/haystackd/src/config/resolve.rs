@@ -8,7 +8,6 @@ use std::time::Duration;
 use haystack_core::config::Config;
 use haystack_core::storage::Once;
 use haystack_input::units::format_millis;
-use haystack_resp::Users;
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::caches::{CacheRules, WrittenRule};
@@ -139,7 +138,7 @@ pub(crate) fn resolve_on(
     let format = check.parsed("log_format", settings.log_format.as_deref());
     let metrics = check.tcp_address("metrics", settings.metrics.as_deref(), METRICS_PORT);
     resp.iter().for_each(|resp| node.tags.extend(resp.tags()));
-    node.local.users = resp.as_ref().and_then(|resp| resp.users.as_ref()).map(Users::to_records);
+    node.local.users = resp.as_ref().and_then(|resp| resp.records.clone());
     settings.storage_fork.iter().for_each(|label| check.name("storage_fork", label));
     settings.storage_moved.iter().for_each(|token| check.name("storage_moved", token));
     check.end(Resolved {

@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use haystack_input::units::format_millis;
+use haystack_password::Credential;
 use haystack_resp::{Port, Users, limits};
 use haystack_wire::message::membership::{RESP_ANNOUNCE_TAG, RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG};
+use haystack_wire::message::shared::User;
 
 use super::places::PASSWORD;
 use super::resolve::Check;
@@ -17,6 +19,7 @@ use super::sentinel::Sentinel;
 use super::tls::{self, Invalid, Tls};
 use super::values::{THREADS_MAX, Threads};
 use super::{INSECURE_WORDS, Redelivery, Settings, quoted};
+use crate::random;
 
 /// The default ports.
 pub(crate) const DEFAULT_PORT: u16 = 6379;
@@ -44,6 +47,8 @@ pub(crate) struct Resp {
     pub(crate) redelivery: Redelivery,
     pub(crate) guards_resends: bool,
     pub(crate) users: Option<Users>,
+    /// The same users as they may be shown and stored: the host's password has a salted hash.
+    pub(crate) records: Option<Vec<User>>,
     pub(crate) tls: Option<Tls>,
     /// The files that `users` and `tls` come from, by config key.
     files: Vec<(&'static str, PathBuf)>,
@@ -184,6 +189,7 @@ impl Check<'_> {
         let [users, password_file, cert, key] =
             paths.each_ref().map(|path| path.as_ref().map(|(_, path)| &**path));
         let has_users = users.or(password_file).is_some() || password.is_some();
+        let (users, records) = self.users(users, password_file, password).unzip();
         let resp = Resp {
             addr,
             cluster,
@@ -194,7 +200,8 @@ impl Check<'_> {
             max_connections,
             redelivery: settings.resp_redeliver.unwrap_or(Redelivery::Unread),
             guards_resends: settings.resp_resend_guard.unwrap_or(true),
-            users: self.users(users, password_file, password),
+            users,
+            records,
             tls: self.tls(cert, key),
             files: paths.iter().flatten().cloned().collect(),
         };
@@ -207,16 +214,16 @@ impl Check<'_> {
         addr.or(cluster).map(|_| resp)
     }
 
-    /// The users of the file, and the user `default` if there is a password for it.
+    /// The users of the file, and the user `default` if there is a password for it. Also their records.
     fn users(
         &mut self,
         file: Option<&Path>,
         password_file: Option<&Path>,
         password: Option<&[u8]>,
-    ) -> Option<Users> {
+    ) -> Option<(Users, Vec<User>)> {
         let users = file.and_then(|path| self.accept("resp_users", read_users(path))).map(|(_, users)| users);
         let password = match (password_file, password) {
-            (None, None) => return users,
+            (None, None) => return users.clone().zip(users.as_ref().map(Users::to_records)),
             (None, Some(password)) => {
                 // A secret that was made with `echo` ends with a line break.
                 let text = str::from_utf8(password).map_err(|_| "the password is not UTF-8 text".to_owned());
@@ -229,7 +236,10 @@ impl Check<'_> {
                 return None;
             }
         };
-        self.accept("resp_users", users.unwrap_or_default().with_default_password(password.as_bytes()))
+        let random = self.accept(PASSWORD, random::bytes().map_err(|failure| failure.to_string()))?;
+        let salted = Credential::of_host_password(password.as_bytes(), random).to_string();
+        let with = |text: &str| users.clone().unwrap_or_default().with_default_password(text.as_bytes());
+        self.accept("resp_users", with(&password).and_then(|users| Ok((users, with(&salted)?.to_records()))))
     }
 
     pub(super) fn tcp_address(&mut self, key: &str, text: Option<&str>, port: u16) -> Option<SocketAddr> {

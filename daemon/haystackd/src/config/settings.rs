@@ -203,8 +203,8 @@ settings! {
     /// Users file, created by `haystackd user add`; Redis clients must then authenticate. A reload reads it again
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     resp_users: Option<PathBuf>,
-    /// File with the password of the Redis user `default`, which has all rights. A reload reads it again. The variable
-    /// HAYSTACK_RESP_PASSWORD may hold the password instead
+    /// File with the password of the Redis user `default`, which has all rights, or with its hash from a backup. A reload
+    /// reads it again. The variable HAYSTACK_RESP_PASSWORD may hold the password instead
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     resp_password_file: Option<PathBuf>,
     /// PEM certificate chain; Redis clients must then use TLS. A reload reads it again

@@ -131,7 +131,7 @@ fn apply(
         let revoked =
             Vec::from_iter(old.hashes.iter().filter(|hash| new.is_none_or(|it| !it.hashes.contains(hash))));
         if !revoked.is_empty() {
-            say(&Logins::gather(editor.connection(), &view).describe(name, &revoked));
+            say(&Logins::gather(editor.connection(), &view).describe(old, &revoked));
         }
     }
     let mut description = String::new();
@@ -262,8 +262,7 @@ fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, F
     let users: Vec<&User> = shared.users_over(local).into_iter().chain(removed).collect();
     let source = |user: &User| if shared.entry(&user.name).is_some() { "cluster" } else { "file" };
     let is_ignored = |user: &User| local.iter().any(|own| own.name == user.name && shared.ignores_user(own));
-    let connections =
-        |user: &User| Vec::from_iter(user.hashes.iter().map(|hash| logins.of(&user.name, hash)));
+    let connections = |user: &User| Vec::from_iter(user.hashes.iter().map(|hash| logins.of(user, hash)));
     if context.json {
         let shape = |user: &&User| UserJson {
             name: user.name.clone(),

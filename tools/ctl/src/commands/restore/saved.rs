@@ -168,7 +168,8 @@ fn change_for(saved: &UserEntry, reading: &Reading) -> Option<Change> {
     let local = reading.local.users.iter().flatten().find(|user| user.name == *name);
     let is_in_effect = local.map_or(saved.user.hashes.is_empty(), |user| *user == saved.user);
     // A file has either the user that the entry had replaced, or the entry's newer password from `init --from`.
-    let is_edited = local.is_some_and(|user| {
+    // The hash of a host's password does not show an edit, and in doubt a revoked password must not return.
+    let is_edited = local.filter(|user| !user.has_host_password()).is_some_and(|user| {
         saved.replaces != Some(user.fingerprint()) && user.hashes.last() != saved.user.hashes.last()
     });
     let new = UserEntry { user: saved.user.clone(), replaces: local.map(|user| user.fingerprint()) };

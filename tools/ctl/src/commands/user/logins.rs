@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_client::Connection;
+use haystack_password::Credential;
 use haystack_status::View;
 use haystack_wire::level::Feature;
 use haystack_wire::message::inspection::{Control, Findings, Question};
+use haystack_wire::message::shared::User;
 
 use crate::output::count;
 
@@ -57,9 +59,16 @@ impl Logins {
         }
     }
 
-    /// The connections of a user that have logged in with the password of this hash.
-    pub(super) fn of(&self, name: &str, hash: &str) -> u64 {
-        self.counts.get(&format!("{name} {hash}")).copied().unwrap_or(0)
+    /// The connections of a user that have logged in with the password of this hash. Each daemon has its own hash of the
+    /// hosts' password, so that one gets all connections that have used none of the user's other passwords.
+    pub(super) fn of(&self, user: &User, hash: &str) -> u64 {
+        let is_of_host = hash.parse().is_ok_and(|it: Credential| it.is_of_host());
+        let matches =
+            |used: &str| used == hash || is_of_host && !user.hashes.iter().any(|other| other == used);
+        let is_counted = |login: &str| {
+            login.split_once(' ').is_some_and(|(name, used)| name == user.name && matches(used))
+        };
+        self.counts.iter().filter(|(login, _)| is_counted(login)).map(|(_, count)| count).sum()
     }
 
     /// Whether every node has reported its connections.
@@ -77,8 +86,8 @@ impl Logins {
     }
 
     /// Says how many connections the revocation of these passwords is going to close.
-    pub(super) fn describe(&self, name: &str, hashes: &[&String]) -> String {
-        let total = hashes.iter().map(|hash| self.of(name, hash)).sum();
+    pub(super) fn describe(&self, user: &User, hashes: &[&String]) -> String {
+        let total = hashes.iter().map(|hash| self.of(user, hash)).sum();
         let verb = if total == 1 { "uses" } else { "use" };
         let what = if hashes.len() == 1 { "the password that is" } else { "the passwords that are" };
         format!("{} still {verb} {what} being revoked{}", count(total, "connection"), self.caveat())
