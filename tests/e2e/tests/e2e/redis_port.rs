@@ -1,6 +1,7 @@
 //! What the Redis port needs real processes for: sockets, threads, signals, interpreters, memory, stock clients and
 //! `haystackctl`. Its other behavior is tested in virtual time, in `tests/sim/src/lab/redis/tests/port`.
 
+mod accounts;
 mod audit;
 mod availability;
 mod bad_input;
@@ -15,6 +16,7 @@ mod contention;
 mod databases;
 mod diagnosis;
 mod differential;
+mod host_password;
 mod library;
 mod limits;
 mod monitoring;
