@@ -65,7 +65,7 @@ impl Gate {
             || node.shared().users.iter().any(|entry| !entry.user.hashes.is_empty()) || is_announced(node);
         if !self.is_closed && (requires_login || has_users()) {
             self.is_closed = true;
-            info!(self.log, "the cluster has Redis users and no key, so the native port serves only root and the daemon's account";
+            info!(self.log, "Redis users without a key: the native port serves only root and the daemon's account";
                 "hint" => REMEDY);
         }
     }
@@ -121,8 +121,8 @@ impl Gate {
     }
 }
 
-/// Whether a daemon that has just got these `tags` must restart to close the native port of a peer. Gossip carries the tags of
-/// its start, and a peer without a Redis port has no login of its own.
+/// Whether a daemon that has just got these `tags` must restart to close the native port of a peer. Gossip carries the
+/// tags of its start, and a peer without a Redis port has no login of its own.
 pub(crate) fn needs_restart(node: &Node, tags: &[(String, String)]) -> bool {
     let has_port =
         |member: &Member| [RESP_TAG, RESP_CLUSTER_TAG].iter().any(|tag| member.meta.tag(tag).is_some());

@@ -1,4 +1,4 @@
-{{- /* With `helm upgrade --reuse-values`, a release of an earlier chart has no such values, and gets nothing. */}}
+{{- /* `monitoring: null` turns all of this off. */}}
 {{- $monitoring := .Values.monitoring | default dict }}
 {{- $name := include "haystack.name" . }}
 {{- $metadata := include "haystack.metadata" . | fromYaml }}

@@ -1,5 +1,5 @@
-//! Keeps the password of the user `default` out of scheduled backups, which hold only a salted hash of it. A password file may
-//! have that hash in place of the password, so a restored cluster accepts the same password.
+//! Keeps the password of the user `default` out of scheduled backups, which hold only a salted hash of it. A password
+//! file may have that hash in place of the password, so a restored cluster accepts the same password.
 
 use std::io;
 use std::path::{Path, PathBuf};
