@@ -298,7 +298,6 @@ impl Internal for Attempt {
 
 #[cfg(test)]
 mod tests {
-    use haystack_wire::level::Feature;
 
     use super::*;
     use crate::table::{Command, Kind};
@@ -309,7 +308,7 @@ mod tests {
         for (full, expected) in
             [("blpop a b c 0", "blpop b 0"), ("bzmpop 0 3 a b c max count 2", "bzmpop 0 1 b max count 2")]
         {
-            let context = Context { level: Feature::Collections.level(), ..Context::default() };
+            let context = Context::default();
             let command = Command::of(&words(full)).unwrap();
             let Kind::Data(definition) = command.kind else { panic!("{full}") };
             let Ok(Op::Family(request)) = Op::parse(definition, &words(full), context) else {

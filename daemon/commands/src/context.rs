@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
-use haystack_wire::level::{Feature, Level};
-use haystack_wire::message::client::{VALUE_LIMIT, value_limit_below_level_5};
+use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::parse_number;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
@@ -24,8 +23,6 @@ pub struct Context {
     pub value_limit: usize,
     /// The database that the connection has selected.
     pub database: Database,
-    /// The cluster's feature level.
-    pub level: Level,
     /// Whether the caller may write, which lets a read update a cache in its key.
     pub may_write: bool,
     /// Whether the client uses the cluster port, which has only database 0.
@@ -37,35 +34,12 @@ pub struct Context {
 impl Context {
     /// Checks the length of a value or an element.
     pub fn check_value(self, bytes: usize) -> Result<(), Reply> {
-        let fits = bytes <= self.value_limit
-            && (self.level.has(Feature::LargeValues) || bytes <= value_limit_below_level_5(self.value_limit));
-        if fits { Ok(()) } else { Err(value_too_long(bytes, self.value_limit)) }
+        if bytes <= self.value_limit { Ok(()) } else { Err(value_too_long(bytes, self.value_limit)) }
     }
 
     /// The most bytes in the row of a stream's entry.
     pub(crate) fn entry_limit(self) -> usize {
-        let growth = if self.level.has(Feature::LargeValues) {
-            self.value_limit.saturating_sub(VALUE_LIMIT)
-        } else {
-            0
-        };
-        ROW_BYTES_MAX + 2 * growth
-    }
-
-    /// Refuses a command that needs collections, databases or pub/sub before the cluster allows them.
-    #[inline]
-    pub fn check_level(self) -> Result<(), Reply> {
-        if self.level.has(Feature::Collections) {
-            return Ok(());
-        }
-        Err(Limit::FeatureLevel.error(
-            "ERR this command needs feature level 4: upgrade all daemons, then run `haystackctl upgrade finalize`",
-        ))
-    }
-
-    /// Splits a stored key into its database and its name there. Below feature level 4, all keys are in database 0.
-    pub(crate) fn split(self, key: &[u8]) -> (Database, &[u8]) {
-        if self.level.has(Feature::Collections) { Database::split(key) } else { (Database::default(), key) }
+        ROW_BYTES_MAX + 2 * self.value_limit.saturating_sub(VALUE_LIMIT)
     }
 
     /// Parses the number of a database.
@@ -79,7 +53,7 @@ impl Context {
                 "ERR DB index is out of range: the cluster port has only database 0; use the `resp` port",
             ));
         }
-        if number == 0 { Ok(database) } else { self.check_level().map(|()| database) }
+        Ok(database)
     }
 }
 
@@ -109,13 +83,6 @@ pub(crate) fn timeout(word: &[u8]) -> Result<Option<Duration>, Reply> {
 
 #[cold]
 fn value_too_long(bytes: usize, limit: usize) -> Reply {
-    if bytes <= limit {
-        return Limit::ValueSize.error(format!(
-            "ERR string exceeds maximum allowed size ({bytes} > {} bytes). Longer ones need feature level 5: \
-             upgrade all daemons, then run `haystackctl upgrade finalize`",
-            value_limit_below_level_5(limit)
-        ));
-    }
     let setting = if bytes <= LARGE_VALUE_LIMIT {
         "Alternatively, set `value_limit` in the config of all daemons and restart them; it can be up to"
     } else {

@@ -35,7 +35,6 @@ impl<'de> Deserialize<'de> for Request {
 
 #[cfg(test)]
 mod tests {
-    use haystack_wire::level::Feature;
 
     use super::*;
     use crate::op::Op;
@@ -43,7 +42,7 @@ mod tests {
 
     #[test]
     fn commands_survive_serialization_and_damaged_ones_cause_no_panic() {
-        let context = Context { level: Feature::Collections.level(), value_limit: 99, ..Context::default() };
+        let context = Context { value_limit: 99, ..Context::default() };
         for line in
             "set k v ifeq w ex 9;mset a 1 b 2;getex k ex 0;ttl k;setrange k 5 v;smove a b c".split(';')
         {

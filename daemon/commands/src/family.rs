@@ -121,9 +121,6 @@ pub struct Definition {
     pub(crate) prefetch: Prefetch,
     /// How it is evaluated.
     pub form: Form,
-    /// The native form of a read, for feature levels at which it must get the whole string anyway.
-    pub(crate) whole: Option<Parse>,
-    pub(crate) needs_level_4: bool,
     /// Whether a read of a single key may store its result there, if the caller may write.
     pub(crate) is_caching: bool,
     usage: Use,
@@ -152,7 +149,7 @@ pub(crate) const fn command(
 
 /// Like [`command`], for a command that the replicas can evaluate.
 pub(crate) const fn native(name: &'static str, arity: i32, access: Access, parse: Parse) -> Definition {
-    Definition::new(name, arity, access, Form::Native(parse)).at_level_3()
+    Definition::new(name, arity, access, Form::Native(parse))
 }
 
 pub(crate) const fn publish(name: &'static str, kind: TopicKind) -> Definition {
@@ -169,21 +166,11 @@ impl Definition {
             keys: Keys::Between(1, 1),
             prefetch: Prefetch::Head,
             form,
-            whole: None,
-            needs_level_4: true,
             is_caching: false,
             // A key's age includes its last write, whatever the client has asked for.
             usage: if matches!(access, Access::Read) { Use::UnlessNoTouch } else { Use::Always },
             event: None,
         }
-    }
-
-    pub(crate) const fn at_level_3(self) -> Self {
-        Self { needs_level_4: false, ..self }
-    }
-
-    pub(crate) const fn or_whole(self, parse: Parse) -> Self {
-        Self { whole: Some(parse), ..self }.at_level_3()
     }
 
     pub(crate) const fn caching(self) -> Self {

@@ -1,7 +1,7 @@
 //! Every way in which the lanes behave differently, apart from their [limits](crate::limits::Limits)
 //! (docs/internals/redis.md#the-bulk-lane).
 //!
-//! From feature level 5, each daemon with a Redis port has one more gateway, the *bulk lane*, on the thread `resp-bulk`.
+//! Each daemon with a Redis port has one more gateway, the *bulk lane*, on the thread `resp-bulk`.
 //! It has no connections, but its own native client and interpreters. It runs the units that would keep an ordinary
 //! gateway or a leader busy for long. A unit moves there, before it has any effect, when it exceeds one of these limits:
 //!
@@ -22,8 +22,6 @@ use serde::{Deserialize, Serialize};
 /// The role of a gateway. Code asks for its [`Policy`], and never compares roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lane {
-    /// There is no bulk lane, so a unit that exceeds the limits is refused.
-    Only,
     /// A unit that exceeds the limits moves to the bulk lane.
     Ordinary,
     /// The gateway runs the units that are too large for the others.
@@ -56,7 +54,7 @@ impl Lane {
     pub(crate) const fn policy(self) -> Policy {
         let is_bulk = matches!(self, Self::Bulk);
         Policy {
-            escalates: matches!(self, Self::Ordinary),
+            escalates: !is_bulk,
             forwards: !is_bulk,
             reserves_memory: is_bulk,
             reads_in_pages: is_bulk,

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::TRANSACTION_BYTES_MAX;
-use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use serde::{Deserialize, Serialize};
 
 pub use crate::lane::{Lane, Policy};
@@ -12,13 +11,13 @@ pub use crate::lane::{Lane, Policy};
 /// The default limit on open connections per daemon, if files and memory suffice. The limits on blocked commands and on the
 /// reply of `CLIENT LIST` leave room for this many.
 pub const CONNECTIONS_DEFAULT: usize = 65_536;
-/// The fixed limit of earlier releases, which is also the default of Redis. Applications may count on this many.
+/// The default limit of Redis. Applications may count on this many connections.
 pub const CONNECTIONS_USUAL: usize = 10_000;
 /// The default time within which a command is answered. It outlasts a 2 s stall, and go-redis resends after 3 s.
 pub const TIMEOUT: Duration = Duration::from_millis(2700);
-/// Below feature level 5, the most bytes in one request, and in all commands queued in one transaction.
+/// The bytes that even the smallest daemon allows in one request, and in all commands queued in one transaction.
 pub const REQUEST_BYTES_MAX: usize = 8 << 20;
-/// The most words in a request that is no command on data or script, and in any request below feature level 5.
+/// The most words in a request that is no command on data or script. Even the smallest daemon allows this many in any.
 pub const ARGUMENTS_MAX: usize = 65_536;
 /// The most bytes in an inline command.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -40,8 +39,8 @@ pub const BLOCKED_BYTES_MAX: usize = 64 << 20;
 pub const BLOCKED_KEY_BYTES: usize = 512;
 /// Blocking pops pause while a gateway has this many bytes of elements to put back, or of claims to clear.
 pub const RETURNED_BYTES_MAX: usize = 64 << 20;
-/// Below feature level 5, the most commands in one transaction.
-pub const COMMANDS_MAX: usize = 2 * KEYS_MAX;
+/// The commands that even the smallest daemon allows in one transaction.
+const COMMANDS_MIN: usize = 2 * KEYS_MAX;
 /// The most bytes in a glob pattern. Matching time grows with the pattern's length times the key's.
 pub const PATTERN_BYTES_MAX: usize = 512;
 /// A longer HyperLogLog counter gets the dense encoding. This is the default of Redis's `hll-sparse-max-bytes`.
@@ -132,17 +131,17 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The limits below feature level 5, where each unit must fit one log entry.
-    pub const ONE_ENTRY: Self = Self {
-        keys: KEYS_MAX,
-        probed_keys: KEYS_MAX,
+    /// The limits of the ordinary lane. They keep a unit from occupying a gateway or a leader for more than about 20 ms.
+    pub const SMALL: Self = Self {
+        keys: 4096,
+        probed_keys: 4096,
         entry_keys: KEYS_MAX,
-        read_rows: 200_000,
+        read_rows: 32_768,
         searched_rows: 2_000_000,
-        edited_rows: EDITED_ROWS_MAX as u64,
+        edited_rows: 8192,
         delivered_entries: DELIVERED_ENTRIES_MAX,
         delivered_bytes: DELIVERED_BYTES_MAX,
-        result_bytes: RESULT_BYTES_MAX,
+        result_bytes: 4 << 20,
         commit_bytes: TRANSACTION_BYTES_MAX,
         message_bytes: VALUE_LIMIT,
         script_time: SCRIPT_TIME_MAX,
@@ -150,19 +149,8 @@ impl Limits {
         passes: 1000,
         allows_cuts: false,
         allows_moves: false,
-        allows_patches: false,
-        lane: Lane::Only,
-    };
-
-    /// The limits of the ordinary lane. They keep a unit from occupying a gateway or a leader for more than about 20 ms.
-    pub const SMALL: Self = Self {
-        keys: 4096,
-        probed_keys: 4096,
-        read_rows: 32_768,
-        edited_rows: 8192,
-        result_bytes: 4 << 20,
+        allows_patches: true,
         lane: Lane::Ordinary,
-        ..Self::ONE_ENTRY
     };
 
     /// The limits of the bulk lane.
@@ -184,8 +172,9 @@ impl Limits {
             script_bytes,
             allows_cuts: true,
             allows_moves: true,
+            allows_patches: false,
             lane: Lane::Bulk,
-            ..Self::ONE_ENTRY
+            ..Self::SMALL
         }
     }
 
@@ -198,7 +187,7 @@ impl Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self::ONE_ENTRY
+        Self::SMALL
     }
 }
 
@@ -219,19 +208,7 @@ pub struct RequestLimits {
     pub small_bytes: usize,
 }
 
-impl RequestLimits {
-    /// The limits below feature level 5, where no request is large.
-    pub const ONE_ENTRY: Self = Self {
-        words: ARGUMENTS_MAX,
-        bytes: REQUEST_BYTES_MAX,
-        commands: COMMANDS_MAX,
-        free_words: 0,
-        small_words: usize::MAX,
-        small_bytes: usize::MAX,
-    };
-}
-
-/// The limits of a daemon that has a bulk lane. They apply from feature level 5.
+/// The limits of a daemon's lanes and requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bulk {
     /// The limits of the ordinary lane.
@@ -254,7 +231,7 @@ impl Bulk {
                 // A field and a value for each element, and the command's options.
                 words: (memory_bytes / 256).clamp(ARGUMENTS_MAX, 2 * BULK_ITEMS_MAX + 16),
                 bytes: (memory_bytes / 4).clamp(REQUEST_BYTES_MAX, BULK_BYTES_MAX),
-                commands: (memory_bytes / 1024).clamp(COMMANDS_MAX, BULK_ITEMS_MAX),
+                commands: (memory_bytes / 1024).clamp(COMMANDS_MIN, BULK_ITEMS_MAX),
                 free_words: (memory_bytes / 256).min(5 * BULK_ITEMS_MAX),
                 small_words: 8192,
                 small_bytes: VALUE_LIMIT,

@@ -3,7 +3,6 @@
 //! The replicas can evaluate that transaction, so contention never makes it fail. A job or a script evaluates the same
 //! description on its view. Both ways yield what the keys held, from which [`Native::reply`] makes the reply.
 
-use std::ops::Range;
 use std::slice;
 use std::sync::Arc;
 
@@ -85,10 +84,6 @@ pub enum Output {
     Value,
     /// The value of each key, and nil for a collection.
     Values,
-    /// The string's length in bytes.
-    Length,
-    /// The bytes between two inclusive offsets, which count from the end if negative.
-    Substring(Box<[i64; 2]>),
     /// The name of the key's type.
     Type,
     /// The time to live, or with `now_ms` the Unix time at which it ends.
@@ -261,8 +256,8 @@ impl Native {
     /// Whether the output or the condition depends on the values.
     #[inline]
     pub const fn gets_value(&self) -> bool {
-        use Output::{Error, Length, Substring, Token, Value, Values};
-        matches!(self.output, Value | Values | Length | Substring(_) | Token(_) | Error(_))
+        use Output::{Error, Token, Value, Values};
+        matches!(self.output, Value | Values | Token(_) | Error(_))
             || matches!(self.condition, Some(When::Equal(_)))
     }
 
@@ -388,11 +383,6 @@ impl Native {
                 let by = if let Change::Increment(by) = self.change { by } else { 0 };
                 sum(entry.map(|entry| entry.value), by).map_or_else(|error| error, Reply::Integer)
             }
-            (Output::Length, entry) => Reply::count(entry.map_or(0, |entry| entry.value.len())),
-            (Output::Substring(offsets), entry) => {
-                let value = entry.unwrap_or_default().value;
-                Reply::Bulk(value.slice(substring(value.len(), **offsets)))
-            }
             (Output::Type, entry) => Reply::Status(
                 entry.map_or("none", |entry| entry.kind.map_or("string", |kind| kind.name())).into(),
             ),
@@ -417,12 +407,4 @@ impl Native {
 fn sum(value: Option<Bytes>, by: i64) -> Result<i64, Reply> {
     let old = value.map_or(Some(0), |value| parse_number(&value)).ok_or(NOT_AN_INTEGER)?;
     old.checked_add(by).ok_or(Reply::error("ERR increment or decrement would overflow"))
-}
-
-/// The bytes of [`Output::Substring`] in a string of this length.
-pub(crate) fn substring(len: usize, [start, end]: [i64; 2]) -> Range<usize> {
-    let len = len as i64;
-    let [first, last] = [start, end].map(|at| if at < 0 { (len + at).max(0) } else { at });
-    let last = last.min(len - 1);
-    if first > last || start < 0 && end < start { 0..0 } else { first as usize..last as usize + 1 }
 }

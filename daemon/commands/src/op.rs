@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{OpResult, Transaction};
 use serde::{Deserialize, Serialize};
 
@@ -46,17 +45,10 @@ impl Op {
     /// Parses a request whose number of words is right.
     #[inline]
     pub fn parse(definition: &'static Definition, words: &[Bytes], context: Context) -> Result<Self, Reply> {
-        if definition.needs_level_4 {
-            context.check_level()?;
-        }
         let arguments = Arguments { name: definition.name, words, context };
-        let native = |native: Native| Self::Native(native.counted(definition.is_use(context)));
         match definition.form {
-            Form::Native(parse) => parse(&arguments).map(native),
-            Form::Function(_)
-                if let Some(parse) = definition.whole.filter(|_| !context.level.has(Feature::Patches)) =>
-            {
-                parse(&arguments).map(native)
+            Form::Native(parse) => {
+                parse(&arguments).map(|native| Self::Native(native.counted(definition.is_use(context))))
             }
             Form::Function(_) => Ok(Self::Family(Arc::new(Request::new(definition, words, context)))),
             Form::Publish(kind) => {
@@ -75,7 +67,7 @@ impl Op {
             ));
         }
         check_flush_mode(&words[1..])?;
-        let is_all = context.level.has(Feature::Collections) && words[0].eq_ignore_ascii_case(b"flushall");
+        let is_all = words[0].eq_ignore_ascii_case(b"flushall");
         let listing =
             |database| Listing { words: vec!["flushdb".into()], database, prefixes: prefixes.to_vec() };
         Ok(Self::Flush(Database::all().filter(|it| is_all || *it == context.database).map(listing).collect()))

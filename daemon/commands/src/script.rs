@@ -111,12 +111,12 @@ pub struct Call {
 impl Call {
     /// The script's `KEYS` table.
     pub fn key_names(&self) -> impl Iterator<Item = &[u8]> + Clone {
-        self.keys.iter().map(|key| self.scope.context.split(key).1)
+        self.keys.iter().map(|key| Database::split(key).1)
     }
 
     /// Whether the caller may use this stored key.
     pub fn may_use(&self, key: &Bytes) -> bool {
-        let (database, name) = self.scope.context.split(key);
+        let (database, name) = Database::split(key);
         if self.only_loads { self.keys.contains(key) } else { self.scope.check_key(database, name).is_ok() }
     }
 
@@ -507,7 +507,6 @@ impl Scope {
 
 #[cfg(test)]
 mod tests {
-    use haystack_wire::level::Level;
 
     use super::*;
 
@@ -516,7 +515,6 @@ mod tests {
             unix_ms: 0,
             value_limit: 1 << 20,
             database: Database::default(),
-            level: Level::LATEST,
             may_write: true,
             is_cluster: false,
             is_no_touch: false,

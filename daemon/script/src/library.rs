@@ -13,7 +13,7 @@ pub(crate) const RESULTS_MAX: usize = 4000;
 
 thread_local! {
     /// The longest string that a library may build for the running script.
-    pub(crate) static LENGTH_MAX: Cell<usize> = const { Cell::new(Limits::ONE_ENTRY.result_bytes) };
+    pub(crate) static LENGTH_MAX: Cell<usize> = const { Cell::new(Limits::SMALL.result_bytes) };
 }
 
 #[derive(Debug)]

@@ -2,11 +2,14 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use haystack_resp::limits::RequestLimits;
 use haystack_resp::script::Scope;
-use haystack_resp::{Config, ConnectionId, Gateway, Parsed, Parser, Port, Protocol, ProtocolError, Reply};
+use haystack_resp::{
+    Config, ConnectionId, Gateway, Parsed, Parser, Pool, Port, Protocol, ProtocolError, Reply,
+};
 use haystack_wire::Instant;
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::rng::Rng;
+use haystack_wire::time::earliest;
 
 const UNIX_MS: u64 = 1_800_000_000_000;
 const VALUE_LIMIT: usize = 256;
@@ -16,11 +19,14 @@ const IDLE_BYTES: usize = 8 << 10;
 const TURNS_MAX: usize = 100_000;
 
 fn parse(data: &[u8], piece: usize, is_anonymous: bool) -> (Vec<Parsed>, Option<ProtocolError>) {
+    // A large request would wait for a gateway to grant its memory.
+    let limits =
+        RequestLimits { small_words: usize::MAX, small_bytes: usize::MAX, ..Config::default().bulk.requests };
     let mut parser = Parser::default();
     let mut requests = Vec::new();
     for piece in data.chunks(piece) {
         parser.push(piece);
-        while let Some(parsed) = parser.next(is_anonymous).transpose() {
+        while let Some(parsed) = parser.next(is_anonymous, &limits).transpose() {
             match parsed {
                 Ok(request) => requests.push(request),
                 Err(error) => return (requests, Some(error)),
@@ -67,22 +73,39 @@ fn count_replies(mut output: &[u8]) -> Option<usize> {
     (nested == 0).then_some(replies)
 }
 
-/// Opens a connection to a new gateway whose cluster never answers.
-fn connect(port: Port, level: Level) -> (Gateway, ConnectionId) {
+/// Returns a new gateway and its bulk lane, whose cluster never answers, and a connection to the gateway.
+fn connect(port: Port) -> ([Gateway; 2], ConnectionId) {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 7400));
-    let config = Config { value_limit: VALUE_LIMIT, ..Config::default() };
-    let client = haystack_client::core::Config::new(vec![address]);
-    let mut gateway =
-        Gateway::new(config, client, Instant::ZERO, Rng::from_u64(1)).expect("there is an address");
-    gateway.set_level(level);
-    let id = gateway.handle_connect(port, address, address).expect("there is room");
-    (gateway, id)
+    let pool = Pool::new(1);
+    let mut gateways = [0, pool.bulk_lane()].map(|index| {
+        let config = Config { value_limit: VALUE_LIMIT, ..Config::default() };
+        let client = haystack_client::core::Config::new(vec![address]);
+        Gateway::in_pool(pool.clone(), index, config, client, Instant::ZERO, Rng::from_u64(1 + index as u64))
+            .expect("there is an address")
+    });
+    let id = gateways[0].handle_connect(port, address, address).expect("there is room");
+    (gateways, id)
+}
+
+/// Runs one iteration of a gateway, and drops its datagrams.
+fn run(gateway: &mut Gateway, now: Instant) {
+    gateway.run(now, UNIX_MS);
+    let mut datagram = Vec::new();
+    while gateway.client().poll_transmit(now, &mut datagram).is_some() {}
+    // No Lua runs here: treat every script as if it passed its arguments to `redis.pcall`.
+    while let Some((id, batch)) = gateway.poll_scripts() {
+        let outcomes = batch.run(|mut call| {
+            let reply = call.scope.call(&call.arguments);
+            Some(Ok(call.scope.finish(&reply, call.protocol)))
+        });
+        gateway.handle_scripts(now, id, Ok(outcomes));
+    }
 }
 
 /// The scope of a script that has written two keys: `b` holds a number, and `c` has a time to live. The script guesses
 /// that all other keys are absent.
 fn scope() -> Scope {
-    let (mut gateway, id) = connect(Port::Standalone, Feature::Collections.level());
+    let ([mut gateway, _], id) = connect(Port::Standalone);
     gateway.handle_input(id, b"EVAL return 0\r\n");
     gateway.run(Instant::ZERO, UNIX_MS);
     let (_, batch) = gateway.poll_scripts().expect("a script without keys needs no read");
@@ -100,27 +123,28 @@ fn scope() -> Scope {
 }
 
 /// Sends `data` over one connection, and returns all of the gateway's output.
-fn converse(data: &[u8], level: Level) -> Vec<u8> {
+fn converse(data: &[u8]) -> Vec<u8> {
     let port = if data.len().is_multiple_of(2) { Port::Standalone } else { Port::Cluster };
-    let (mut gateway, id) = connect(port, level);
+    let ([mut gateway, mut lane], id) = connect(port);
     let mut now = Instant::ZERO;
     let mut pieces = data.chunks(61).chain([&[][..]]);
     let mut output = Vec::new();
-    let mut datagram = Vec::new();
     for _ in 0..TURNS_MAX {
         match pieces.next() {
             Some(piece) => gateway.handle_input(id, piece),
-            None => now = now.max(gateway.poll_timeout(now).expect("an open connection waits for something")),
+            None => {
+                let due = earliest([gateway.poll_timeout(now), lane.poll_timeout(now)]);
+                now = now.max(due.expect("an open connection waits for something"));
+            }
         }
-        gateway.run(now, UNIX_MS);
-        while gateway.client().poll_transmit(now, &mut datagram).is_some() {}
-        // No Lua runs here: treat every script as if it passed its arguments to `redis.pcall`.
-        while let Some((id, batch)) = gateway.poll_scripts() {
-            let outcomes = batch.run(|mut call| {
-                let reply = call.scope.call(&call.arguments);
-                Some(Ok(call.scope.finish(&reply, call.protocol)))
-            });
-            gateway.handle_scripts(now, id, Ok(outcomes));
+        run(&mut gateway, now);
+        while let Some(handover) = gateway.poll_handover() {
+            lane.handle_handover(now, handover);
+        }
+        run(&mut lane, now);
+        while let Some(handover) = lane.poll_handover() {
+            gateway.handle_handover(now, handover);
+            run(&mut gateway, now);
         }
         while gateway.poll_ready().is_some() {
             output.extend_from_slice(gateway.output(id));
@@ -160,15 +184,12 @@ pub fn gateway(data: &[u8]) {
         |words: &[bytes::Bytes]| words.iter().take(2).map(|word| word.to_ascii_lowercase()).any(is_irregular);
     let is_exempt =
         requests.iter().any(|request| matches!(request, Parsed::Request(words) if has_irregular(words)));
-    for level in [Feature::Collections.level().previous(), Feature::Collections.level()] {
-        let output = converse(data, level);
-        let expected = requests.len() + usize::from(error.is_some());
-        assert!(
-            is_exempt
-                || count_replies(&output)
-                    .is_some_and(|count| count == expected || may_quit && count < expected),
-            "{expected} requests at level {level} got {}",
-            output.escape_ascii()
-        );
-    }
+    let output = converse(data);
+    let expected = requests.len() + usize::from(error.is_some());
+    assert!(
+        is_exempt
+            || count_replies(&output).is_some_and(|count| count == expected || may_quit && count < expected),
+        "{expected} requests got {}",
+        output.escape_ascii()
+    );
 }

@@ -1,7 +1,6 @@
 //! The commands on deadlines, and the time arguments that string commands share with them.
 
 use bytes::Bytes;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Date, Expiry, TTL_MAX_MS};
 
 use crate::context::integer;
@@ -83,10 +82,7 @@ impl Time {
             .filter(|ms| number >= min && (self.is_absolute() || ms.checked_add(now).is_some()))
             .ok_or_else(|| Reply::error(format!("ERR invalid expire time in '{}' command", args.name)))?;
         let ttl_ms = if self.is_absolute() { ms.saturating_sub(now) } else { ms };
-        Ok((
-            ttl_ms.min(TTL_MAX_MS.cast_signed()),
-            (self.is_absolute() && args.context.level.has(Feature::Dates)).then_some(ms),
-        ))
+        Ok((ttl_ms.min(TTL_MAX_MS.cast_signed()), self.is_absolute().then_some(ms)))
     }
 
     /// Parses a positive argument. `None` means that the time has passed.

@@ -21,11 +21,11 @@ const BLOCK_BYTES: usize = 256;
 const SELF_TEST_ELEMENTS: i64 = 3000;
 
 pub(super) static COMMANDS: &[Definition] = &[
-    command("pfadd", -2, Write, Value, add).notifies(STRING, "pfadd").at_level_3(),
-    command("pfcount", -2, Read, Value, count).with_keys(Keys::ALL).caching().at_level_3(),
-    command("pfdebug", 3, ReadWrite, Value, debug).with_keys(Keys::Between(2, 2)).at_level_3(),
-    command("pfmerge", -2, ReadWrite, Value, merge).with_keys(Keys::ALL).at_level_3(),
-    command("pfselftest", 1, Read, Value, self_test).with_keys(Keys::Found(|_| 0..0)).at_level_3(),
+    command("pfadd", -2, Write, Value, add).notifies(STRING, "pfadd"),
+    command("pfcount", -2, Read, Value, count).with_keys(Keys::ALL).caching(),
+    command("pfdebug", 3, ReadWrite, Value, debug).with_keys(Keys::Between(2, 2)),
+    command("pfmerge", -2, ReadWrite, Value, merge).with_keys(Keys::ALL),
+    command("pfselftest", 1, Read, Value, self_test).with_keys(Keys::Found(|_| 0..0)),
 ];
 
 /// Runs `edit` on the counter in the first key, and stores the counter if `edit` returns true. Returns that result.

@@ -19,7 +19,7 @@ use crate::view::{Entry, View};
 const EMBEDDED_BYTES_MAX: usize = 44;
 
 pub(super) static COMMANDS: &[Definition] = &[
-    command("copy", -3, ReadWrite, Source, copy).with_keys(Keys::Between(1, 2)).at_level_3(),
+    command("copy", -3, ReadWrite, Source, copy).with_keys(Keys::Between(1, 2)),
     native("del", -2, Write, |args| Ok(count(args, &Change::Delete))).with_keys(Keys::ALL),
     native("exists", -2, Read, |args| Ok(count(args, &Change::None)))
         .with_keys(Keys::ALL)
@@ -28,11 +28,9 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("move", 3, ReadWrite, Value, move_key),
     command("object", -2, Read, LENGTH, object).with_keys(Keys::AFTER_SUBCOMMAND).with_use(Use::Never),
     command("rename", 3, ReadWrite, Source, |request, view| rename(request, view, true).map(|_| OK))
-        .with_keys(Keys::Between(1, 2))
-        .at_level_3(),
+        .with_keys(Keys::Between(1, 2)),
     command("renamenx", 3, ReadWrite, Source, |request, view| rename(request, view, false))
-        .with_keys(Keys::Between(1, 2))
-        .at_level_3(),
+        .with_keys(Keys::Between(1, 2)),
     native("touch", -2, Read, |args| Ok(count(args, &Change::None)))
         .with_keys(Keys::ALL)
         .with_use(Use::Always),

@@ -1,5 +1,7 @@
 //! Strings and counters.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use haystack_wire::message::data::{Expiry, parse_number};
 
@@ -10,26 +12,26 @@ use crate::family::Access::{Read, ReadWrite, Write};
 use crate::family::Prefetch::{Parts, Value};
 use crate::family::{Arguments, Definition, Keys, LENGTH, Request, command, native};
 use crate::float::Float;
-use crate::native::{Change, Native, Output, When, substring};
+use crate::native::{Change, Native, Output, When};
 use crate::protocol::{Reply, SYNTAX, lowercase, wrong_arity};
 use crate::view::{Need, View};
 
 const NEVER: Option<Expiry> = Some(Expiry::Never);
 
 pub(super) static COMMANDS: &[Definition] = &[
-    command("append", 3, Write, LENGTH, append).notifies(STRING, "append").at_level_3(),
+    command("append", 3, Write, LENGTH, append).notifies(STRING, "append"),
     native("decr", 2, Write, |args| Ok(increment(args, -1))),
     native("decrby", 3, Write, decrby),
     native("delifeq", 3, Write, delifeq),
     native("get", 2, Read, |args| Ok(args.read(Output::Value))),
     native("getdel", 2, ReadWrite, |args| Ok(args.change(Change::Delete, Output::Value))),
     native("getex", -2, ReadWrite, getex),
-    command("getrange", 4, Read, Parts(select_range), getrange).or_whole(native_getrange),
+    command("getrange", 4, Read, Parts(select_range), getrange),
     native("getset", 3, ReadWrite, |args| put(args, 2, NEVER, Output::Value)),
     native("haystack.token", 3, Read, |args| Ok(args.read(Output::Token(args.words[2].clone().into())))),
     native("incr", 2, Write, |args| Ok(increment(args, 1))),
     native("incrby", 3, Write, |args| Ok(increment(args, integer(&args.words[2])?))),
-    command("incrbyfloat", 3, Write, Value, incrbyfloat).notifies(STRING, "incrbyfloat").at_level_3(),
+    command("incrbyfloat", 3, Write, Value, incrbyfloat).notifies(STRING, "incrbyfloat"),
     native("mget", -2, Read, |args| Ok(Native::read_each(args.keys(), Output::Values))).with_keys(Keys::ALL),
     native("mset", -3, Write, |args| mset(args, Output::OkOrNil)).with_keys(Keys::Pairs),
     native("msetex", -4, Write, msetex).with_keys(Keys::CountedPairs),
@@ -39,9 +41,9 @@ pub(super) static COMMANDS: &[Definition] = &[
     native("set", -3, Write, set),
     native("setex", 4, Write, |args| setex(args, Time::Seconds)),
     native("setnx", 3, Write, |args| Ok(put(args, 2, NEVER, Output::OneOrZero)?.when(When::Absent))),
-    command("setrange", 4, Write, LENGTH, setrange).notifies(STRING, "setrange").at_level_3(),
-    command("strlen", 2, Read, LENGTH, strlen).or_whole(|args| Ok(args.read(Output::Length))),
-    command("substr", 4, Read, Parts(select_range), getrange).or_whole(native_getrange),
+    command("setrange", 4, Write, LENGTH, setrange).notifies(STRING, "setrange"),
+    command("strlen", 2, Read, LENGTH, strlen),
+    command("substr", 4, Read, Parts(select_range), getrange),
 ];
 
 /// Stores the word at this position. Without an expiry, the deadline has passed.
@@ -153,8 +155,12 @@ fn getrange(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     view.substring(&request.keys[0], substring(len, offsets), 0).map(Reply::Bulk)
 }
 
-fn native_getrange(args: &Arguments<'_>) -> Result<Native, Reply> {
-    Ok(args.read(Output::Substring([integer(&args.words[2])?, integer(&args.words[3])?].into())))
+/// The bytes of a string of this length between two inclusive offsets, which count from the end if negative.
+fn substring(len: usize, [start, end]: [i64; 2]) -> Range<usize> {
+    let len = len as i64;
+    let [first, last] = [start, end].map(|at| if at < 0 { (len + at).max(0) } else { at });
+    let last = last.min(len - 1);
+    if first > last || start < 0 && end < start { 0..0 } else { first as usize..last as usize + 1 }
 }
 
 fn delifeq(args: &Arguments<'_>) -> Result<Native, Reply> {

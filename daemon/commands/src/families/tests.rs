@@ -61,7 +61,7 @@ fn random_batches_on_partial_views_match_a_plain_model() {
 fn commands_beyond_the_limits_are_refused_before_they_read_or_write() {
     let mut server = filled(300);
     server.run(&numbered("xadd x #-1 a b", 0..300));
-    server.limits = Limits { read_rows: 200, edited_rows: 100, ..Limits::ONE_ENTRY };
+    server.limits = Limits { read_rows: 200, edited_rows: 100, ..Limits::SMALL };
     let commands = "lrange l 0 -1; lpop l 400; sort l; zunionstore d 1 z; ltrim l 0 149; rpop l 101; zpopmin z 51; \
                     zremrangebyrank z 0 149; zrangestore d z 0 50; copy h d; rename z d; spop s 101; xtrim x maxlen 150";
     for command in numbered(commands, 0..1) {

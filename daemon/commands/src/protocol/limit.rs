@@ -55,8 +55,6 @@ limits! {
     Connections = "connections",
     /// A key with a reserved prefix.
     ReservedKey = "reserved_key",
-    /// The cluster's feature level.
-    FeatureLevel = "feature_level",
     /// A command or Lua function that is missing, or not available in a transaction or script.
     Unsupported = "unsupported",
     /// An unknown subcommand, a fixed setting, or a question about the server. Libraries probe for these.

@@ -106,16 +106,12 @@ impl Parser {
         if let Some(large) = &self.large { large.position } else { self.offset + self.start as u64 }
     }
 
-    /// Takes the next request, if it is complete. An anonymous client has a lower limit.
+    /// Takes the next request, if it is complete. An anonymous client has a lower limit. A large request advances only as
+    /// far as its memory is granted.
     ///
     /// # Errors
     /// If the bytes are not RESP.
-    pub fn next(&mut self, is_anonymous: bool) -> Result<Option<Parsed>, ProtocolError> {
-        self.next_within(is_anonymous, &RequestLimits::ONE_ENTRY)
-    }
-
-    /// Like [`Self::next`], with these limits. A large request advances only as far as its memory is granted.
-    pub fn next_within(
+    pub fn next(
         &mut self,
         is_anonymous: bool,
         limits: &RequestLimits,
@@ -158,7 +154,7 @@ impl Parser {
         if self.skipping.is_none() {
             self.strings(is_anonymous, limits)
         } else if self.skip()? {
-            self.next_within(is_anonymous, limits)
+            self.next(is_anonymous, limits)
         } else {
             Ok(None)
         }
@@ -335,12 +331,22 @@ mod tests {
     use super::*;
     use crate::limits::{ARGUMENTS_MAX, REQUEST_BYTES_MAX};
 
+    /// Limits under which no request is large.
+    pub(super) const LIMITS: RequestLimits = RequestLimits {
+        words: ARGUMENTS_MAX,
+        bytes: REQUEST_BYTES_MAX,
+        commands: 0,
+        free_words: 0,
+        small_words: usize::MAX,
+        small_bytes: usize::MAX,
+    };
+
     fn parse(bytes: &[u8], piece: usize, is_anonymous: bool) -> Result<Vec<Parsed>, String> {
         let mut parser = Parser::default();
         let mut all = Vec::new();
         for piece in bytes.chunks(piece) {
             parser.push(piece);
-            while let Some(parsed) = parser.next(is_anonymous).map_err(|error| error.0)? {
+            while let Some(parsed) = parser.next(is_anonymous, &LIMITS).map_err(|error| error.0)? {
                 all.push(parsed);
             }
             assert!(parser.buffered() <= REQUEST_BYTES_MAX + 2);

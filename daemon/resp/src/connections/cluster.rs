@@ -9,7 +9,6 @@ use haystack_commands::locked::Locked;
 use haystack_commands::protocol::Reply;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::sorted::SortedSet;
 
@@ -87,9 +86,9 @@ impl Cluster {
         })
     }
 
-    /// The other nodes that are up. Below the feature level, some of them may not understand the question.
-    pub(super) fn surveyed_nodes(&self, backend: &Backend, level: Level) -> Vec<NodeId> {
-        let map = backend.client.map().filter(|_| level.has(Feature::Inspection));
+    /// The other nodes that are up.
+    pub(super) fn surveyed_nodes(&self, backend: &Backend) -> Vec<NodeId> {
+        let map = backend.client.map();
         let is_admitted =
             |node| map.and_then(|map| map.record(node)).is_some_and(|it| it.state != NodeState::Gone);
         let is_other = |node| backend.node.is_some_and(|me| me != node);

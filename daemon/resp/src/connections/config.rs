@@ -32,8 +32,8 @@ pub struct Config {
     pub guards_resends: bool,
     /// Without users, every connection may do everything.
     pub users: Option<Users>,
-    /// If set, the driver must run a [bulk lane](crate::Pool::bulk_lane). Without one, each unit must fit one log entry.
-    pub bulk: Option<Bulk>,
+    /// The limits of both lanes. The driver must run the [bulk lane](crate::Pool::bulk_lane) too.
+    pub bulk: Bulk,
     /// Whether the gateway probes the partitions, and closes its connections while none answers. The driver must then
     /// follow its [service](crate::Gateway::service).
     pub withdraws: bool,
@@ -54,7 +54,7 @@ impl Default for Config {
             redelivers: false,
             guards_resends: true,
             users: None,
-            bulk: None,
+            bulk: Bulk::new(4 << 30, limits::SCRIPT_TIMEOUT),
             withdraws: false,
             sentinel_names: Vec::new(),
             sentinel_auth: false,

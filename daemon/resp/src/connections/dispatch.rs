@@ -6,7 +6,6 @@ mod early;
 mod effects;
 mod failures;
 mod large;
-mod level;
 mod local;
 mod messages;
 mod monitoring;
@@ -76,7 +75,7 @@ impl Connection {
         position: u64,
     ) -> Result<Option<Reply>, Reply> {
         match command.kind {
-            Kind::Local(Local::Info) if needs_census(&self.session, shared, &words[1..]) => {
+            Kind::Local(Local::Info) if needs_census(&self.session, &words[1..]) => {
                 shared.key_counter.join(&mut shared.backend, self.id);
                 self.awaited = Some(Awaited::Census(words[1..].to_vec()));
             }
@@ -86,7 +85,7 @@ impl Connection {
                 self.begin(shared, work, position);
             }
             Kind::Local(Local::Config) if sets_only(words, b"maxmemory-policy") => {
-                match set_policy(&self.session, &shared.pool, shared.node_level, &words[3], self.deadline)? {
+                match set_policy(&self.session, &shared.pool, &words[3], self.deadline)? {
                     Some(task) => self.run_task(shared, task, None),
                     None => return Ok(Some(OK)),
                 }
@@ -198,8 +197,7 @@ impl Connection {
             return None;
         }
         let command = self.session.admit(shared.context(&self.session), words).ok()?;
-        let is_step = matches!(command.kind, Kind::Data(_) | Kind::Eval { .. });
-        if !is_step || self.needs_level_probe(shared, command, words) {
+        if !matches!(command.kind, Kind::Data(_) | Kind::Eval { .. }) {
             return None;
         }
         let step = self.step(shared, command, words).ok()?;
@@ -239,7 +237,7 @@ impl Connection {
                 self.session.record_flush(command.name);
                 let databases = if command.name == "flushall" { Keyspace::all } else { Keyspace::selected };
                 let keyspace = databases(context, &user.prefixes);
-                let walk = Walk::flush(Goal::Delete, keyspace, shared.backend.may_have_claims())?;
+                let walk = Walk::flush(Goal::Delete, keyspace, shared.backend.redelivers)?;
                 Ok(Work::Walk(Box::new(walk)))
             }
             Kind::Alone(listing) => {

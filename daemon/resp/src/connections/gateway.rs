@@ -21,7 +21,6 @@ use haystack_commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::rng::Rng;
 use haystack_wire::sorted::SortedSet;
@@ -80,16 +79,8 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// A gateway whose native client has this configuration. The gateway sets its limits.
-    ///
-    /// # Errors
-    /// If the client has no address.
-    pub fn new(config: Config, client: core::Config, now: Instant, rng: Rng) -> Result<Self, Error> {
-        Self::in_pool(Pool::new(1), 0, config, client, now, rng)
-    }
-
-    /// Like [`new`](Self::new), for the gateway with this index in a pool. The driver must pass the same users, peers
-    /// and epochs to all gateways of the pool.
+    /// The gateway with this index in a pool. It sets the limits of its native client. The driver must pass the same users,
+    /// peers and epochs to all gateways of the pool, and give them no work below the oldest feature level.
     ///
     /// # Errors
     /// If the client has no address.
@@ -103,14 +94,14 @@ impl Gateway {
     ) -> Result<Self, Error> {
         // The gateway's memory already covers the client's operations and bytes.
         client.limits = Limits { operations: OPERATIONS_LIMIT, bytes: usize::MAX, ..client.limits };
-        let lane = config.bulk.filter(|_| index == pool.bulk_lane());
+        let is_bulk_lane = index == pool.bulk_lane();
         let thread = Thread { index, delegates_among: 0 };
         let progress = Progress::new(Arc::clone(&pool.marks), index);
         let mut shared = Shared {
             departures: VecDeque::new(),
             resends: Guard::new(now, &config, pool.overdue.clone(), progress),
-            memory: Memory::new(&pool.memory),
-            failover: Failover::new(Contact::new(now, config.withdraws && lane.is_none())),
+            memory: Memory::new(&pool.memory, config.bulk.requests),
+            failover: Failover::new(Contact::new(now, config.withdraws && !is_bulk_lane)),
             sentinel: Sentinel::new(config.sentinel_names.clone(), pool.sentinel_names.clone()),
             logins: Logins::new(config.users.take(), config.sentinel_auth, pool.verifier.clone()),
             pubsub: PubSub::new(now, config.timeout, index == 0),
@@ -131,7 +122,6 @@ impl Gateway {
             clients: Clients::new(pool.clients.clone(), pool.id_base),
             cluster: Cluster::new(now, pool.primaries.clone()),
             scripts: pool.scripts.clone(),
-            node_level: Feature::Collections.level(),
             process: Process { started: now, resident_bytes: 0 },
             alarms: BTreeSet::new(),
             pool,
@@ -155,9 +145,10 @@ impl Gateway {
             delayed: VecDeque::new(),
             bulk_units: BTreeMap::new(),
         };
-        match lane {
-            Some(bulk) => gateway.become_bulk_lane(&bulk),
-            None => gateway.use_bulk_lane(false),
+        if is_bulk_lane {
+            gateway.become_bulk_lane();
+        } else {
+            gateway.join_ordinary_lane();
         }
         Ok(gateway)
     }
@@ -233,18 +224,6 @@ impl Gateway {
     /// client would not learn of a new one.
     pub const fn set_epoch(&mut self, epoch: Epoch) {
         self.shared.cluster.set_epoch(epoch);
-    }
-
-    /// Sets the cluster's feature level, as far as the node knows it. Until then, the gateway assumes level 4.
-    pub fn set_level(&mut self, level: Level) {
-        // The lane gets units only from gateways that know of the level that it needs.
-        if self.is_bulk_lane() {
-            return;
-        }
-        self.use_bulk_lane(level.has(Feature::LargeValues));
-        self.shared.node_level = level;
-        self.shared.backend.level = level;
-        self.shared.backend.limits.allows_patches = level.has(Feature::Patches);
     }
 
     /// Sets the node of this daemon.
@@ -708,7 +687,8 @@ mod tests {
         let now = Instant::ZERO;
         let address = SocketAddr::from(([127, 0, 0, 1], 7400));
         let client = core::Config::new(vec![address]);
-        let mut gateway = Gateway::new(Config::default(), client, now, Rng::from_u64(1)).unwrap();
+        let mut gateway =
+            Gateway::in_pool(Pool::new(1), 0, Config::default(), client, now, Rng::from_u64(1)).unwrap();
         let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
         gateway.update(id, |connection, shared| {
             let key = vec![0; 60_000].into();
@@ -745,7 +725,8 @@ mod tests {
         let now = Instant::ZERO;
         let address = SocketAddr::from(([127, 0, 0, 1], 7400));
         let client = core::Config::new(vec![address]);
-        let mut gateway = Gateway::new(Config::default(), client, now, Rng::from_u64(1)).unwrap();
+        let mut gateway =
+            Gateway::in_pool(Pool::new(1), 0, Config::default(), client, now, Rng::from_u64(1)).unwrap();
         let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
         gateway.handle_input(id, b"SET a 1 NX\nSET b 1\nEVAL return 0\nSET c 1\n");
         gateway.run(now, 0);

@@ -45,9 +45,9 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    pub(super) fn new(budget: &Budget) -> Self {
+    pub(super) fn new(budget: &Budget, requests: RequestLimits) -> Self {
         let mut memory = Self {
-            requests: RequestLimits::ONE_ENTRY,
+            requests,
             holders: Holders::default(),
             budget: budget.clone(),
             share: budget.share(Use::Connections),

@@ -10,7 +10,6 @@ use haystack_commands::protocol::{Limit, Protocol, Reply};
 use haystack_commands::pubsub::{Topic, TopicKind};
 use haystack_commands::table::{Command, Kind, Local, PubSub as Verb};
 use haystack_wire::Instant;
-use haystack_wire::level::Feature;
 
 pub(super) use self::channels::inspect_pubsub;
 use super::clients::User;
@@ -92,7 +91,7 @@ impl Subscriber {
                 command.name
             )));
         }
-        if std::mem::take(&mut self.has_waited) || !backend.level.has(Feature::Collections) {
+        if std::mem::take(&mut self.has_waited) {
             return Ok(None);
         }
         let audience = &backend.audience;

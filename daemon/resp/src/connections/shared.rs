@@ -6,7 +6,6 @@ use haystack_commands::context::Context;
 use haystack_commands::copies::Copies;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
-use haystack_wire::level::Level;
 
 use super::alarms::Alarms;
 use super::blocking::BlockedClients;
@@ -33,8 +32,6 @@ pub(super) struct Shared {
     pub(super) config: Config,
     pub(super) now: Instant,
     pub(super) unix_ms: u64,
-    /// The feature level as far as the node knows it.
-    pub(super) node_level: Level,
     pub(super) process: Process,
     pub(super) pool: Pool,
     /// This gateway's index in the pool.
@@ -74,7 +71,6 @@ impl Shared {
             unix_ms: self.unix_ms,
             value_limit: self.config.value_limit,
             database: Database::default(),
-            level: self.backend.level,
             may_write: false,
             is_cluster: false,
             is_no_touch: false,
@@ -87,15 +83,6 @@ impl Shared {
 
     pub(super) fn copies(&self) -> Copies {
         Copies::of(self.backend.client.map(), self.config.is_durable)
-    }
-
-    /// What to add to an error about a limit that a higher feature level would raise.
-    pub(super) const fn upgrade_advice(&self) -> &'static str {
-        if self.config.bulk.is_some() && !self.backend.limits.policy().escalates {
-            ". The limits rise once all daemons are upgraded and `haystackctl upgrade finalize` has run"
-        } else {
-            ""
-        }
     }
 
     #[inline]

@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request, Riders};
-use haystack_client_core::{
-    self as core, AdminTarget, Client, Error, FEATURE_LEVEL_TOO_LOW, OpId, Operation, Ticket, Usage,
-};
+use haystack_client_core::{self as core, AdminTarget, Client, Error, OpId, Operation, Ticket, Usage};
 use haystack_commands::limits::{Limits, TIMEOUT};
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Limit, LimitError, Reply};
@@ -19,7 +17,6 @@ use haystack_instrument::mutate;
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR, SlotRange};
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::client::{Refusal, Versioned};
@@ -44,6 +41,9 @@ use large_edits::{LARGE_ROWS_MIN, LargeEdits};
 
 /// A write's timeout divided by this is reserved for resolving its outcome.
 const RESOLVE_SHARE: u32 = 6;
+
+const LEVEL_TOO_LOW: &str =
+    "its partition's leader has not learned the cluster's feature level; see `haystackctl status`";
 
 const APPLIED: Answer = Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(Vec::new()) };
 
@@ -253,8 +253,7 @@ pub(crate) struct Backend {
     /// The node of this daemon.
     pub(crate) node: Option<NodeId>,
     pub(crate) obstacles: Obstacles,
-    /// The cluster's feature level, as far as the node or a leader's answer has shown it.
-    pub(crate) level: Level,
+    /// Whether pops leave claims. Deleting a key must then also delete the claims on it.
     pub(crate) redelivers: bool,
     pub(super) cache_rules: Locked<CacheRules>,
     /// The limits of this gateway's lane.
@@ -321,13 +320,13 @@ impl Failure {
         Self::Unavailable("a daemon sent an unexpected response".to_owned())
     }
 
-    pub(crate) fn level_error() -> LimitError {
-        Limit::FeatureLevel.error(format!("ERR {FEATURE_LEVEL_TOO_LOW}"))
+    pub(super) fn level_too_low() -> Self {
+        Self::timeout(LEVEL_TOO_LOW)
     }
 
-    /// Whether a leader has refused the request because the feature level that it knows is too low.
-    pub(crate) fn is_level_too_low(&self) -> bool {
-        matches!(self, Self::Refused(error) if *error == Self::level_error())
+    /// Whether a leader has refused the request because it has yet to learn the feature level that this daemon knows.
+    pub(super) fn is_level_too_low(&self) -> bool {
+        matches!(self, Self::Unavailable(reason) if reason == LEVEL_TOO_LOW)
     }
 
     /// Converts the error of a request that definitely wrote nothing.
@@ -337,7 +336,7 @@ impl Failure {
             Error::Usage(Usage::NoPartition { .. }) => Self::Split,
             Error::Refused(Refusal::Full) => Limit::StoreFull.error(obstacles.full(map)),
             Error::Refused(Refusal::NotReady) => Self::timeout(obstacles.not_ready()),
-            Error::Refused(Refusal::Malformed) => Self::Refused(Self::level_error()),
+            Error::Refused(Refusal::Malformed) => Self::level_too_low(),
             Error::Refused(Refusal::TooLarge { .. }) | Error::Usage(Usage::ValueTooLong { .. }) => {
                 refused(Limit::ValueSize)
             }
@@ -384,8 +383,8 @@ impl Failure {
     }
 }
 
-/// A plain PUT or GET is cheaper than the equivalent transaction, and needs no feature level.
-/// If the request has such a form, this moves its key and value out.
+/// A plain PUT or GET is cheaper than the equivalent transaction. If the request has such a form, this moves its key and
+/// value out.
 fn take_plain(request: &mut Request) -> Option<Operation> {
     let Request::Transaction(transaction) = request else { return None };
     transaction.as_single()?;
@@ -442,10 +441,9 @@ impl Backend {
             thread: Thread::default(),
             node: None,
             obstacles: Obstacles::default(),
-            level: Feature::Collections.level(),
             redelivers: false,
             cache_rules,
-            limits: Limits::ONE_ENTRY,
+            limits: Limits::SMALL,
             timeout: TIMEOUT,
             flights: IdMap::default(),
             large_edits: LargeEdits::new(),
@@ -471,14 +469,9 @@ impl Backend {
         self.flights.len() - self.background
     }
 
-    /// Whether deleting a key must also delete the claims on it.
-    pub(crate) const fn may_have_claims(&self) -> bool {
-        self.redelivers && self.level.has(Feature::Collections)
-    }
-
     /// Whether this gateway sends and takes forwarded units.
     pub(crate) const fn forwards(&self) -> bool {
-        self.level.has(Feature::Forwarding) && self.limits.policy().forwards
+        self.limits.policy().forwards
     }
 
     /// The key's partition, unless it has recently proved that it is available.
@@ -784,11 +777,9 @@ impl Backend {
             self.audience.acknowledge_post(map, post, at.index);
         }
         let outcome = match (purpose, outcome) {
-            // A leader that is too old to check finds the request malformed. Any other cause recurs without the check.
-            (
-                Purpose::Write { checks_claims: true, .. },
-                Err(Error::Refused(Refusal::Forbidden | Refusal::Malformed)),
-            ) => Err(Failure::Claimed),
+            (Purpose::Write { checks_claims: true, .. }, Err(Error::Refused(Refusal::Forbidden))) => {
+                Err(Failure::Claimed)
+            }
             (Purpose::Write { is_guarded: true, .. }, Err(Error::Refused(Refusal::Forbidden))) => {
                 Ok(Answer::NeverApplies)
             }

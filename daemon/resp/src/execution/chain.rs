@@ -1,9 +1,9 @@
 //! The commits in flight on which later jobs may build (docs/internals/redis.md#chains).
 //!
-//! From feature level 6, a job starts as soon as the previous job on its keys, its *predecessor*, has sent its commit. It
-//! reads the applied state, and lays the predecessor's writes over it (`daemon/commands/src/view/overlay.rs`). Lengths and ranks
-//! stay exact, because a view knows whether each changed row existed. The replicas fail the commit unless its
-//! predecessors have applied (`daemon/store/src/machine/chain.rs`).
+//! A job starts as soon as the previous job on its keys, its *predecessor*, has sent its commit. It reads the applied
+//! state, and lays the predecessor's writes over it (`daemon/commands/src/view/overlay.rs`). Lengths and ranks stay exact,
+//! because a view knows whether each changed row existed. The replicas fail the commit unless its predecessors have
+//! applied (`daemon/store/src/machine/chain.rs`).
 //!
 //! ```text
 //! job 1   read  evaluate  commit ------------------> applied  replies

@@ -13,8 +13,8 @@
 //! accept after partitions have answered for a second. Each Redis thread withdraws by itself, and the sockets follow the
 //! first thread.
 //!
-//! A starting daemon refuses connections while it replays its log. It then lets them wait for the first answer and the
-//! feature level, or for the same timeout.
+//! A starting daemon refuses connections while it replays its log. It then lets them wait for the first answer, or for
+//! the same timeout.
 //!
 //! # Lost partitions
 //!
@@ -31,8 +31,7 @@ use haystack_instrument::mutate;
 use haystack_wire::Instant;
 use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::{GroupId, Slot};
-use haystack_wire::level::Feature;
-use haystack_wire::message::data::{Action, Transaction, Wanted};
+use haystack_wire::message::data::Wanted;
 use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::sorted::SortedMap;
 
@@ -113,16 +112,16 @@ impl Contact {
         }
     }
 
-    pub(crate) fn handle_tick(&mut self, backend: &mut Backend, knows_level: bool) {
+    pub(crate) fn handle_tick(&mut self, backend: &mut Backend) {
         let now = backend.now;
         let lateness = now.saturating_since(self.next_tick.replace(now + TICK).unwrap_or(now));
         self.silence += TICK_MAX.min(TICK + lateness);
-        self.review(backend, knows_level);
+        self.review(backend);
         self.probe(backend);
     }
 
     /// Notes the end of a probe. The backend has recorded its outcome.
-    pub(crate) fn handle_probe(&mut self, backend: &mut Backend, group: GroupId, knows_level: bool) {
+    pub(crate) fn handle_probe(&mut self, backend: &mut Backend, group: GroupId) {
         let Some(sent) = self.probes.remove(&group) else { return };
         // The loss is this partition's own only if others have answered throughout, and this daemon has not stalled.
         if backend.health.is_down(group)
@@ -133,10 +132,10 @@ impl Contact {
             let patience = LOSS_TIME.max(backend.timeout * 2 / 5);
             backend.health.handle_ignored_probe(backend.now, group, sent, patience);
         }
-        self.review(backend, knows_level);
+        self.review(backend);
     }
 
-    fn review(&mut self, backend: &mut Backend, knows_level: bool) {
+    fn review(&mut self, backend: &mut Backend) {
         let now = backend.now;
         let slack = (backend.client.answer_time().smoothed() * 4).min(TOUCH_TIME);
         if let Some(group) = backend.health.news.take() {
@@ -144,8 +143,7 @@ impl Contact {
             self.silence = Duration::ZERO;
             self.withdrawn_at = None;
             let is_steady = *self.answered_since.get_or_insert(now) + RETURN_TIME <= now;
-            // Without the feature level, the first clients would get the limits of an earlier release.
-            if is_steady || !self.has_served && knows_level {
+            if is_steady || !self.has_served {
                 self.service = Service::Serving;
                 self.has_served = true;
             } else if self.service == Service::Isolated {
@@ -190,12 +188,8 @@ impl Contact {
         }
         self.probes.insert(group, backend.now);
         let key = Bytes::copy_from_slice(&claims_tag(slot));
-        let request = if backend.level.has(Feature::Collections) {
-            let keys = vec![Wanted { key, needs_value: false }];
-            Request::from(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() })
-        } else {
-            Request::Transaction(Transaction::single(key, Action::Get))
-        };
+        let keys = vec![Wanted { key, needs_value: false }];
+        let request = Request::from(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
         backend.submit(Owner::Probe(group), request, backend.now + LOSS_TIME);
     }
 }

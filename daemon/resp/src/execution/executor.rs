@@ -190,7 +190,8 @@ impl Executor {
         }
     }
 
-    /// Ends a unit with a failure, unless it can still succeed in the bulk lane or after the bulk work that delays it.
+    /// Ends a unit with a failure, unless it can still succeed: in the bulk lane, after the bulk work that delays it, or
+    /// once its leader knows the feature level.
     fn fail(&mut self, backend: &mut Backend, mut unit: Unit, failure: Failure) {
         // The connection of a unit that has started early runs its commands again by itself.
         let may_go_on = unit.remote().is_none()
@@ -206,6 +207,8 @@ impl Executor {
             {
                 unit.make_bulk().exceeded = Some(error.limit)
             }
+            // The leader is about to learn the level. Each attempt takes a round trip, so none needs a pause.
+            _ if may_go_on && failure.is_level_too_low() && backend.now < unit.deadline => {}
             Failure::Unavailable(_) if may_go_on && self.activity.excuses(backend, &unit) => {
                 self.activity.extend(backend, &mut unit)
             }

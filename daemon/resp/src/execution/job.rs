@@ -17,7 +17,6 @@
 mod bulk;
 mod claims;
 mod commit;
-mod compact;
 mod demands;
 mod effort;
 mod evaluation;
@@ -44,7 +43,6 @@ use haystack_commands::view::{Needs, Supply, Uses};
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::Transaction;
 use haystack_wire::message::fetch::Pinning;
 use haystack_wire::slot::slot_of;
@@ -200,8 +198,6 @@ struct Attempt {
     is_atomic: bool,
     /// Whether the attempt reads [pinned](pins) collections.
     is_pinned: bool,
-    /// Whether the commit in flight is a [`Job::compact`] one.
-    is_compact: bool,
     /// The number of passes that have missed data.
     passes: u32,
     /// The number of demands that were met.
@@ -220,8 +216,6 @@ struct Attempt {
 /// The slower methods to which failures have made a job switch. They apply to its later attempts too.
 #[derive(Debug, Default)]
 pub(super) struct Fallbacks {
-    /// Whether a leader has not understood a guard, so that only a turn protects the absent watched keys.
-    is_unguarded: bool,
     /// Whether a commit was refused for lack of memory. Only then is it worth finding out what the edits replace.
     found_store_full: bool,
     /// Whether the job finds claims itself, instead of having its commit refused for them.
@@ -304,7 +298,7 @@ impl Job {
 
     /// Replaces a timeout with a refusal if the job's only command would fail again.
     pub(super) fn explain(&self, now: Instant, failure: Failure) -> Failure {
-        if self.is_merged() || !matches!(failure, Failure::Unavailable(_)) {
+        if self.is_merged() || !matches!(failure, Failure::Unavailable(_)) || failure.is_level_too_low() {
             return failure;
         }
         let timeout = self.units[0].deadline.saturating_since(self.units[0].submitted);
@@ -393,13 +387,8 @@ impl Job {
             {
                 Ok(self.take_turn(cx))
             }
-            // The commit or a validation exposes a stale read. But a leader before version 0.3.0 cannot guard the absent
-            // keys of a `WATCH`.
-            _ if may_write
-                && (cx.backend.forwards() || self.units.iter().all(|it| it.watches().is_empty())) =>
-            {
-                Ok(self.read(cx, Mode::Peek))
-            }
+            // The commit or a validation exposes a stale read.
+            _ if may_write => Ok(self.read(cx, Mode::Peek)),
             _ => Ok(self.read(cx, Mode::Confirmed)),
         }
     }
@@ -423,7 +412,6 @@ impl Job {
         if !self.follow_earlier_units(cx) {
             return self.abandon();
         }
-        let mode = if cx.backend.level.has(Feature::Collections) { mode } else { Mode::Confirmed };
         self.turn.id =
             if let Mode::Turn { turn, .. } | Mode::Renewable { turn } = mode { Some(turn) } else { None };
         let mut wants = Wants::from(&self.inputs.needs);
@@ -597,14 +585,7 @@ impl Job {
 
     /// Starts over after a key has changed between two reads.
     fn on_changed(&mut self, cx: &mut Context<'_>) -> JobResult {
-        if self.may_take_turn()
-            && !cx.backend.level.has(Feature::Collections)
-            && self.units[0].is_native_read()
-        {
-            // Without turns, only locks keep the writers out.
-            self.units[0].method = Method::Locking;
-            Ok(self.abandon())
-        } else if self.may_take_turn() {
+        if self.may_take_turn() {
             Ok(self.take_turn(cx))
         } else if self.units[0].is_pipeline() {
             // Independent reads need no common snapshot, so they must not delay writers to get one.

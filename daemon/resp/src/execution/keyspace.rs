@@ -13,7 +13,6 @@ use haystack_wire::claims::claims_prefix;
 use haystack_wire::database::{Database, SCRIPT_PREFIX, reserved_prefix};
 use haystack_wire::ids::Slot;
 use haystack_wire::internal::claimed_queue;
-use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::Pattern;
 use haystack_wire::message::flush::Flush;
@@ -33,8 +32,6 @@ pub(super) struct KeyRange {
 pub(crate) struct Keyspace {
     /// Sorted by database and prefix. The ranges of one database are disjoint.
     pub(super) ranges: Vec<KeyRange>,
-    /// Whether the cluster is known to be at feature level 4.
-    pub(super) is_level_4: bool,
     /// Whether these are the loaded scripts, which are hidden otherwise.
     pub(super) is_of_scripts: bool,
 }
@@ -52,11 +49,7 @@ impl KeyRange {
 }
 
 impl Keyspace {
-    pub(super) fn new(
-        is_level_4: bool,
-        databases: impl Iterator<Item = Database>,
-        prefixes: &[Bytes],
-    ) -> Self {
+    pub(super) fn new(databases: impl Iterator<Item = Database>, prefixes: &[Bytes]) -> Self {
         let ranges = |database: Database| {
             prefixes.iter().map(move |it| KeyRange {
                 database,
@@ -64,23 +57,22 @@ impl Keyspace {
                 is_of_claims: false,
             })
         };
-        Self { ranges: databases.flat_map(ranges).collect(), is_level_4, is_of_scripts: false }
+        Self { ranges: databases.flat_map(ranges).collect(), is_of_scripts: false }
     }
 
     /// The keys in the selected database that have one of a user's prefixes.
     pub(crate) fn selected(context: Context, prefixes: &[Bytes]) -> Self {
-        Self::new(context.level.has(Feature::Collections), [context.database].into_iter(), prefixes)
+        Self::new([context.database].into_iter(), prefixes)
     }
 
     /// Like [`Self::selected`], for all databases that the client could select.
     pub(crate) fn all(context: Context, prefixes: &[Bytes]) -> Self {
-        let count =
-            if context.level.has(Feature::Collections) && !context.is_cluster { Database::COUNT } else { 1 };
-        Self::new(context.level.has(Feature::Collections), Database::all().take(count.into()), prefixes)
+        let count = if context.is_cluster { 1 } else { Database::COUNT };
+        Self::new(Database::all().take(count.into()), prefixes)
     }
 
     pub(crate) fn scripts() -> Self {
-        let keyspace = Self::new(false, [Database::default()].into_iter(), &[SCRIPT_PREFIX.into()]);
+        let keyspace = Self::new([Database::default()].into_iter(), &[SCRIPT_PREFIX.into()]);
         Self { is_of_scripts: true, ..keyspace }
     }
 
@@ -133,12 +125,7 @@ impl Keyspace {
     /// If a listing of `database` must omit this stored key, the prefix that it shares with its hidden neighbors.
     pub(super) fn hidden_prefix<'a>(&self, database: Database, key: &'a [u8]) -> Option<&'a [u8]> {
         let start = database.prefix().len();
-        let reserved = reserved_prefix(key.get(start..)?, self.is_level_4).filter(|_| !self.is_of_scripts)?;
+        let reserved = reserved_prefix(key.get(start..)?, true).filter(|_| !self.is_of_scripts)?;
         Some(&key[..start + reserved.len()])
-    }
-
-    /// Whether the key is hidden at feature level 4, which the cluster may have reached without the gateway's knowledge.
-    pub(super) fn depends_on_level(&self, key: &[u8]) -> bool {
-        !self.is_level_4 && reserved_prefix(key, true) != reserved_prefix(key, false)
     }
 }

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use haystack_commands::locked::Locked;
 use haystack_wire::Instant;
 use haystack_wire::database::CLAIMS_PREFIX;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::Listed;
 
 use super::backend::{Backend, Owner, Reader};
@@ -39,11 +38,7 @@ pub(crate) struct Orphans {
 async fn sweep_forever(io: Io, expired: Locked<Vec<Bytes>>) {
     let mut counts = Counts::new();
     loop {
-        counts = if io.read().level.has(Feature::Collections) {
-            sweep(&io, &counts, &expired).await
-        } else {
-            Counts::new()
-        };
+        counts = sweep(&io, &counts, &expired).await;
         io.sleep(SWEEP_PERIOD).await;
     }
 }

@@ -26,7 +26,6 @@ use std::time::Duration;
 use haystack_commands::pubsub::Topic;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::Feed;
 use haystack_wire::time::earliest;
 
@@ -368,7 +367,7 @@ impl PubSub {
     }
 
     pub(crate) fn poll_timeout(&self, backend: &Backend) -> Option<Instant> {
-        let setting = self.setting.due.filter(|_| backend.level.has(Feature::Collections));
+        let setting = self.setting.due;
         if !self.is_active() {
             return setting;
         }

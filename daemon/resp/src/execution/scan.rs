@@ -9,19 +9,17 @@ use haystack_client_core::data::{Answer, Request};
 use haystack_commands::context::integer;
 use haystack_commands::context::pattern_too_long;
 use haystack_commands::glob;
-use haystack_commands::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
+use haystack_commands::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX, TIMEOUT};
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Limit, OK, Reply, SYNTAX, lowercase};
 use haystack_wire::Instant;
-use haystack_wire::database::SCRIPT_PREFIX;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::internal::claimed_queue;
-use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Action, Listed, Op, Query, Response, Transaction, TypedEntry};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Type;
-use haystack_wire::slot::{SLOTS, slot_of};
+use haystack_wire::slot::SLOTS;
 use haystack_wire::sorted::SortedSet;
 
 use super::backend::{Backend, Failure};
@@ -30,7 +28,7 @@ use super::cursors::{
 };
 use super::flush::Flusher;
 use super::keyspace::Keyspace;
-use super::task::{Call, Io};
+use super::task::{Call, Io, Outcome};
 
 /// The size of a page, small enough that one transaction can delete all its keys.
 const PAGE_BYTES: usize = 64 << 10;
@@ -77,8 +75,6 @@ pub(crate) struct Walk {
     passed: Option<u64>,
     /// Whether the scan is out of time, and continues only to reach a landmark.
     is_late: bool,
-    /// Whether the current partition has reported its size.
-    is_counted: bool,
     /// The number of `keys`, their `bytes` and the `count` before the current partition.
     totals_before: (usize, usize, i64),
     /// The names for the reply, or the stored keys that a flush deletes next.
@@ -107,11 +103,14 @@ fn type_name(kind: Option<Type>) -> &'static str {
     kind.map_or("string", Type::name)
 }
 
-/// Asks the leader of a slot for something that only feature level 4 has.
-async fn is_level_4(io: &Io, slot: Slot) -> Result<bool, Failure> {
-    match io.call(Call::Request(Request::Query(Query::Census { slot }))).await {
-        Err(failure) if failure.is_level_too_low() => Ok(false),
-        outcome => outcome.map(|_| true),
+/// Makes a request, and repeats it for a while if its leader has yet to learn the feature level.
+async fn ask(io: &Io, request: Request) -> Outcome {
+    let until = io.read().now + TIMEOUT;
+    loop {
+        match io.call(Call::Request(request.clone())).await {
+            Err(failure) if failure.is_level_too_low() && io.read().now < until => {}
+            outcome => return outcome,
+        }
     }
 }
 
@@ -136,7 +135,6 @@ impl Walk {
             cursor: 0,
             passed: None,
             is_late: false,
-            is_counted: false,
             totals_before: (0, 0, 0),
             keys: Vec::new(),
             bytes: 0,
@@ -235,14 +233,9 @@ impl Walk {
         self.writes() && self.count > 0 || self.flusher.has_written
     }
 
-    /// Whether partitions report their sizes. Below feature level 4, the scripts are then listed and subtracted.
-    fn counts_whole(&self) -> bool {
-        self.goal == Goal::Count && self.keyspace.is_whole_database()
-    }
-
     /// Reads the pages, and deletes their keys if the walk is a flush. A request that meets a split is made again.
     pub(crate) async fn run(&mut self, io: &Io) -> Result<(), Failure> {
-        if self.writes() && !self.is_of_scripts() && io.read().level.has(Feature::Flushes) {
+        if self.writes() && !self.is_of_scripts() {
             let map = io.map().await?;
             let own = map.partitions.iter().filter(|it| !self.status.read().skipped.contains(&it.group));
             let slots = own.map(|partition| partition.slots()).collect();
@@ -264,8 +257,7 @@ impl Walk {
             if self.writes() && !self.keys.is_empty() {
                 let then = self.keys.drain(..).map(|key| Op { key, action: Action::Delete }).collect();
                 self.bytes = 0;
-                io.call(Call::Request(Request::Transaction(Transaction { then, ..Transaction::default() })))
-                    .await?;
+                ask(io, Request::Transaction(Transaction { then, ..Transaction::default() })).await?;
             }
         }
         Ok(())
@@ -335,24 +327,14 @@ impl Walk {
         self.range = 0;
         self.hidden_until = None;
         self.position = Position { search, ..Position::default() };
-        self.is_counted = false;
     }
 
     /// The next query of the current partition.
     fn query(&self) -> Option<Query> {
         let slots = self.slots;
-        let mut prefix = self.keyspace.ranges.get(self.range)?.prefix.clone();
-        if self.counts_whole() {
-            if self.keyspace.is_level_4 {
-                return Some(Query::Census { slot: Slot(self.slot) });
-            }
-            if !self.is_counted {
-                return Some(Query::Count { slots });
-            }
-            prefix = Bytes::from(SCRIPT_PREFIX);
-            if !(slots.first..=slots.last).contains(&slot_of(&prefix)) {
-                return None;
-            }
+        let prefix = self.keyspace.ranges.get(self.range)?.prefix.clone();
+        if self.goal == Goal::Count && self.keyspace.is_whole_database() {
+            return Some(Query::Census { slot: Slot(self.slot) });
         }
         let limit = match self.goal {
             Goal::Scan(count) if self.position.search.is_none() => {
@@ -363,7 +345,7 @@ impl Walk {
             _ => PAGE_BYTES,
         } as u32;
         let after = self.hidden_until.clone().or_else(|| self.position.after.clone());
-        Some(if self.type_name.is_some() && self.keyspace.is_level_4 {
+        Some(if self.type_name.is_some() {
             Query::ListTyped { slots, prefix, after, limit, values: false }
         } else {
             Query::List { slots, prefix, after, limit, values: false }
@@ -371,32 +353,12 @@ impl Walk {
     }
 
     async fn read_page(&mut self, io: &Io, query: Query) -> Result<(), Failure> {
-        let response = match io.call(Call::Request(Request::Query(query))).await {
-            Ok(Answer::Response(response)) => response,
-            // The leader has not learned of level 4 yet, so it has only strings in database 0.
-            Err(failure)
-                if failure.is_level_too_low()
-                    && self.keyspace.is_level_4
-                    && self.keyspace.database().number() == 0
-                    && !self.writes() =>
-            {
-                self.keyspace.is_level_4 = false;
-                return Ok(());
-            }
-            outcome => return outcome.and(Err(Failure::unexpected())),
+        let Answer::Response(response) = ask(io, Request::Query(query)).await? else {
+            return Err(Failure::unexpected());
         };
         match response {
             Response::Page { entries, more, .. } => {
-                if entries
-                    .iter()
-                    .any(|it| self.type_name.is_some() || self.keyspace.depends_on_level(&it.key))
-                {
-                    self.keyspace.is_level_4 = is_level_4(io, Slot(self.slot)).await?;
-                }
-                // At level 4 the page may have collections, so a filter by type needs it again, with types.
-                if entries.is_empty() || !self.keyspace.is_level_4 || self.type_name.is_none() {
-                    self.on_page(entries.into_iter().map(TypedEntry::from).collect(), more);
-                }
+                self.on_page(entries.into_iter().map(TypedEntry::from).collect(), more)
             }
             Response::TypedPage { entries, more, .. } => self.on_page(entries, more),
             Response::Skipped(key) => {
@@ -407,10 +369,6 @@ impl Walk {
             Response::Census(census) => {
                 self.count = self.count.saturating_add_unsigned(census.of(self.keyspace.database()).keys);
                 self.pass_slots(census.slots.last);
-            }
-            Response::Count(count) => {
-                self.count = self.count.saturating_add_unsigned(count);
-                self.is_counted = true;
             }
             _ => return Err(Failure::unexpected()),
         }
@@ -437,12 +395,11 @@ impl Walk {
         let hidden = self.keyspace.hidden_prefix(range.database, key).filter(|_| !range.is_of_claims);
         // Text follows each reserved prefix, unless a native client wrote the key.
         let end = |prefix: &[u8]| Bytes::from([prefix, &[u8::MAX]].concat()).max(key.clone());
-        self.hidden_until = hidden.filter(|_| !self.counts_whole()).map(end);
+        self.hidden_until = hidden.map(end);
         self.hidden_until.is_some()
     }
 
     fn on_page(&mut self, entries: Vec<TypedEntry>, more: bool) {
-        let counts_whole = self.counts_whole();
         let name_start = self.keyspace.ranges[self.range].database.prefix().len();
         for TypedEntry { listed: Listed { key, .. }, kind } in entries {
             if self.goal == Goal::Scan(0) {
@@ -469,9 +426,7 @@ impl Walk {
             let name = queue.unwrap_or(&key).get(name_start..).unwrap_or_default();
             let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name))
                 && (!self.keyspace.ranges[self.range].is_of_claims || self.keyspace.covers_claims(&key));
-            if counts_whole {
-                self.count -= 1;
-            } else if matches && self.type_name.is_none_or(|wanted| wanted == type_name(kind)) {
+            if matches && self.type_name.is_none_or(|wanted| wanted == type_name(kind)) {
                 self.count += 1;
                 if self.goal != Goal::Count {
                     self.bytes += size_of::<Bytes>() + key.len();

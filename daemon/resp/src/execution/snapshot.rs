@@ -15,9 +15,8 @@ use haystack_commands::view::{Entry, Needs, Sparse, Stored, View};
 use haystack_wire::claims::claims_tag;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
-use haystack_wire::level::Feature;
 use haystack_wire::message::chain::placeholder;
-use haystack_wire::message::data::{Item, Observed, Query, Response, Wanted};
+use haystack_wire::message::data::{Item, Observed, Response, Wanted};
 use haystack_wire::message::fetch::{Hold, KeyRequest, Pinning, Selector};
 use haystack_wire::message::patch::Parts;
 use haystack_wire::message::rows::{Excerpt, SELECTIONS_MAX, Selection};
@@ -305,14 +304,9 @@ impl Round {
         if self.wants.is_look {
             selections.push(Selector::Look);
         }
-        if backend.level.has(Feature::Dates) {
-            selections.push(Selector::Dates);
-        }
+        selections.push(Selector::Dates);
         let keys = part.iter().map(|at| self.wants.keys[*at].clone()).collect();
         let request = match mode {
-            Mode::Confirmed if !backend.level.has(Feature::Collections) => {
-                Request::Query(Query::Observe { keys })
-            }
             Mode::Confirmed => Request::from(KeyRequest::Fetch { is_peek: false, keys, selections }),
             Mode::Peek => Request::from(KeyRequest::Fetch { is_peek: true, keys, selections }),
             Mode::Turn { turn, lost } => {
@@ -342,10 +336,6 @@ impl Round {
                 self.store(&positions, at, keys, Vec::new())?
             }
             Ok(Answer::Response(Response::Fetched { at, keys, excerpts })) => {
-                // A collection proves feature level 4, which reading its rows needs.
-                if !excerpts.is_empty() {
-                    backend.level = backend.level.with(Feature::Collections);
-                }
                 self.store(&positions, at, keys, excerpts)?
             }
             Ok(Answer::Response(Response::TooLarge)) => match &mut self.pages {

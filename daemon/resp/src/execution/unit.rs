@@ -18,7 +18,6 @@ use haystack_commands::view::Need;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, LogIndex, Version};
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{OpResult, Transaction, UNCOMMITTED};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::forward::Number;
@@ -155,8 +154,6 @@ pub(crate) enum Method {
     Job,
     /// In a job that queues for its keys even if it only reads, and so shares their turns.
     QueuedJob,
-    /// As a native transaction although it only reads several keys, which it then locks.
-    Locking,
 }
 
 /// What a unit knows of the other users of its keys.
@@ -377,11 +374,10 @@ impl Unit {
 
     /// Makes a write run in a job if a native transaction would not do.
     pub(super) fn review_method(&mut self, backend: &Backend) {
-        // Below feature level 4, only a job's write can tell a collection from an empty string.
         let classes = backend.audience.classes();
         if self.method == Method::Any
-            && (classes.covers_commands() && !self.can_post_directly(backend, classes)
-                || !backend.level.has(Feature::Collections) && self.gets_value())
+            && classes.covers_commands()
+            && !self.can_post_directly(backend, classes)
         {
             self.method = Method::Job;
         }
@@ -475,7 +471,6 @@ impl Unit {
     /// A key whose partition is probably unreachable.
     pub(super) fn unreachable_key(&self, backend: &Backend) -> Option<&Bytes> {
         match &backend.health {
-            _ if !backend.level.has(Feature::Collections) => None,
             health if health.is_out_of_touch => self.home_key(),
             health => health.has_lost().then(|| self.lost_key(backend))?,
         }
@@ -598,16 +593,10 @@ impl Unit {
             [Step::Op(op)] => op.plan() != Plan::Optimistic,
             steps => steps.iter().all(Step::is_unconditional),
         };
-        self.method == Method::Locking
-            || fits
-                && self.method == Method::Any
-                && !matches!(self.kind, Kind::Watch)
-                && self.watches().is_empty()
-                && (self.writes() || self.key_uses() == 1)
-    }
-
-    pub(super) fn is_native_read(&self) -> bool {
-        !self.writes() && self.watches().is_empty() && self.steps.iter().all(Step::is_unconditional)
+        fits && self.method == Method::Any
+            && !matches!(self.kind, Kind::Watch)
+            && self.watches().is_empty()
+            && (self.writes() || self.key_uses() == 1)
     }
 
     /// The unit as a native transaction, with the post of its messages.
@@ -632,11 +621,6 @@ impl Unit {
         let is_empty =
             |result: &OpResult| matches!(result, OpResult::Got(Some(item)) if item.value.is_empty());
         results.iter().any(is_empty) && !self.writes() && self.gets_value()
-    }
-
-    /// Whether the unit is such a read, and runs in a job to learn the type.
-    pub(super) fn has_read_empty_value(&self) -> bool {
-        self.method == Method::Job && !self.writes() && self.gets_value() && self.key_uses() == 1
     }
 
     fn gets_value(&self) -> bool {

@@ -18,7 +18,6 @@ const TICK: u64 = 20 * MILLIS;
 const WINDOW: usize = 4;
 
 pub(super) async fn write(mut io: Connection) -> Check {
-    io.select(0).await?;
     while io.think().await {
         let id = io.ledger().cached.len();
         io.ledger().cached.push(Key::ABSENT);
@@ -56,17 +55,9 @@ pub(super) async fn read(mut io: Connection) -> Check {
         "CLIENT TRACKING ON{}",
         if is_broadcast { format!(" BCAST PREFIX {PREFIX}") } else { String::new() }
     );
-    io.select(0).await?;
-    loop {
-        match io.ask(vec![command("HELLO 3"), command(&mode)]).await? {
-            Reply::Status(_) => break,
-            // A gateway may start before the cluster has its feature level.
-            Reply::Error(text) if text.contains("needs feature level") => {}
-            reply => return Err(unexpected(&reply)),
-        }
-        if !io.think().await {
-            return Ok(());
-        }
+    let reply = io.ask(vec![command("HELLO 3"), command(&mode)]).await?;
+    if !matches!(reply, Reply::Status(_)) {
+        return Err(unexpected(&reply));
     }
     let mut cache = Cache::default();
     // The keys of the one read that may be unanswered.

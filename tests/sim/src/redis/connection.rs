@@ -36,7 +36,7 @@ pub(super) fn reply_within(command: &[String], timeout: Duration) -> Duration {
     match &*command[0] {
         // Each of its requests to the cluster has its own timeout, and the last request is repeated after a split.
         "SCAN" => 3 * timeout,
-        // Below feature level 8, it makes several such requests to each partition.
+        // A paged flush makes several such requests to each partition.
         "FLUSHDB" | "FLUSHALL" => 100 * timeout,
         // It waits for the partitions to confirm its prefixes (daemon/resp/src/execution/tracking.rs).
         "CLIENT" if command.iter().any(|word| word == "BCAST") => Duration::from_secs(1),
@@ -188,13 +188,11 @@ impl Connection {
         Ok(self.pipeline(commands).await?.pop().expect("there is a command"))
     }
 
-    /// Waits until the cluster's feature level allows collections, and selects a database.
     pub(super) async fn select(&mut self, database: u8) -> Result<(), Violation> {
-        let commands = vec![command("SELECT 1"), command(&format!("SELECT {database}"))];
-        while self.pipeline(commands.clone()).await?.iter().any(|reply| matches!(reply, Reply::Error(_))) {
-            self.think().await;
+        match self.ask(vec![command(&format!("SELECT {database}"))]).await? {
+            Reply::Status(_) => Ok(()),
+            reply => Err(super::replies::unexpected(&reply)),
         }
-        Ok(())
     }
 
     /// Selects the database of the run's shared collections, and returns the prefix of their keys.

@@ -25,7 +25,6 @@ fn access(list: usize, append: Option<usize>) -> [String; 2] {
 }
 
 pub(super) async fn work(mut io: Connection) -> Check {
-    io.select(0).await?;
     while io.think().await {
         let id = io.ledger().dependencies.units.len();
         let mut lists: Vec<usize> = (id / ROTATION..).take(DATABASES.len()).collect();

@@ -1,7 +1,6 @@
 //! Clients that write keys and flush them, in a database of one slot and under a prefix that spans all partitions.
 //!
 //! A key must be gone after a flush that began after its write, and must stay unless a flush may have followed the write.
-//! That also holds below feature level 8.
 
 use bytes::Bytes;
 use haystack_core::store::{Listing, Store};

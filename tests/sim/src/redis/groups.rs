@@ -17,7 +17,6 @@ pub(super) async fn create(io: &mut Connection, key: &str) -> Check {
     loop {
         match io.ask(vec![command(&format!("XGROUP CREATE {key} workers 0 MKSTREAM"))]).await? {
             Reply::Error(text) if text.starts_with("BUSYGROUP") => return Ok(()),
-            Reply::Error(text) if text.contains("feature level") => {}
             reply if fate(&reply)? == WriteOutcome::Applied => return Ok(()),
             _ => {}
         }

@@ -31,7 +31,6 @@ pub(super) async fn publish(mut io: Connection) -> Check {
 
 /// Subscribes, and leaves the connection open.
 pub(super) async fn subscribe(mut io: Connection) -> Check {
-    io.select(0).await?;
     while io.think().await {
         if fate(&io.subscribe("news/*").await?)? == WriteOutcome::Applied {
             io.ledger()

@@ -11,7 +11,6 @@ const CLASSES: [&str; 4] = ["EA", "KEA", "E$e", "Eglxe"];
 
 /// Checks that only evicted keys are reported as evicted.
 pub(super) async fn listen(mut io: Connection) -> Check {
-    io.select(0).await?;
     let enable =
         command(&format!("CONFIG SET notify-keyspace-events {}", CLASSES[io.dice.index(CLASSES.len())]));
     while io.think().await && fate(&io.ask(vec![enable.clone()]).await?)? != WriteOutcome::Applied {}

@@ -1,7 +1,6 @@
 //! Clients that use a database as a cache, and set its `maxmemory-policy`. A key vanishes only by an eviction, and as a whole.
 
 use bytes::Bytes;
-use haystack_resp::Reply;
 use haystack_wire::database::Database;
 
 use super::call::WriteOutcome;
@@ -26,10 +25,7 @@ pub(super) async fn work(mut io: Connection) -> Check {
     while io.think().await {
         if written.is_empty() || io.dice.chance(30_000) {
             let policy = POLICIES[io.dice.index(POLICIES.len())];
-            let reply = io.ask(vec![command(&format!("CONFIG SET maxmemory-policy {policy}"))]).await?;
-            if !matches!(&reply, Reply::Error(text) if text.contains("feature level")) {
-                fate(&reply)?;
-            }
+            fate(&io.ask(vec![command(&format!("CONFIG SET maxmemory-policy {policy}"))]).await?)?;
         }
         if io.dice.chance(100_000) {
             let mode = if io.dice.coin() { "ON" } else { "OFF" };

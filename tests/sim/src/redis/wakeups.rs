@@ -32,7 +32,6 @@ fn may_be_in_doubt(io: &Connection, blocking: &str) -> bool {
 }
 
 pub(crate) async fn wait(mut io: Connection) -> Check {
-    io.select(0).await?;
     while io.think().await {
         io.ledger().waiters.started += 1;
         let key = format!("u/{}", io.ledger().waiters.started);
@@ -61,7 +60,6 @@ pub(crate) async fn wait(mut io: Connection) -> Check {
 }
 
 pub(crate) async fn wake(mut io: Connection) -> Check {
-    io.select(0).await?;
     while io.think().await || !io.ledger().waiters.owed.is_empty() {
         let mut owed = io.ledger().waiters.owed.clone();
         io.dice.shuffle(&mut owed);

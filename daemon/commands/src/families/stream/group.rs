@@ -7,11 +7,9 @@ use std::ops::Range;
 use bytes::Bytes;
 use haystack_wire::layout::stream::Id;
 use haystack_wire::layout::stream::groups::{Consumer, Group, NAME_BYTES_MAX, Pending, Prefix, id_of};
-use haystack_wire::level::Feature;
 use haystack_wire::message::rows::{Index, Row, Select};
 
 use super::ids;
-use crate::context::Context;
 use crate::event_classes::{Event, STREAM};
 use crate::protocol::{Limit, Reply, echoed};
 use crate::view::{Collection, Need};
@@ -35,16 +33,6 @@ pub(super) fn check_name(name: &[u8]) -> Result<(), Reply> {
         "ERR the name of a group or consumer has {} bytes, and the maximum is {NAME_BYTES_MAX}",
         name.len()
     )))
-}
-
-/// Refuses to create a group that some daemon may not know.
-pub(super) fn check_level(context: Context) -> Result<(), Reply> {
-    if context.level.has(Feature::ConsumerGroups) {
-        return Ok(());
-    }
-    Err(Limit::FeatureLevel.error(
-        "ERR consumer groups need feature level 5: upgrade all daemons, then run `haystackctl upgrade finalize`",
-    ))
 }
 
 /// The error of the commands that do not distinguish a missing key from a missing group.

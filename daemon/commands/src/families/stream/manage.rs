@@ -95,7 +95,6 @@ pub(super) fn xgroup(request: &Request, view: &mut View) -> Result<Reply, Reply>
                 return Err(Reply::error("BUSYGROUP Consumer Group name already exists"));
             }
             group::check_name(name)?;
-            group::check_level(request.context)?;
             stream.insert(Index::Names, row);
             OK
         }

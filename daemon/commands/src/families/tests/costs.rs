@@ -92,7 +92,7 @@ fn sized(len: usize) -> Server {
 /// The passes, rows and bytes of a command in the lane that runs it. No replica could move rows to another partition.
 fn cost(server: &mut Server, len: usize, template: &str) -> [usize; 4] {
     let command = [template.replace('#', &(len / 2).to_string()).replace("$$", &(len - 1).to_string())];
-    for limits in [Limits { allows_patches: true, ..Limits::SMALL }, Limits { allows_moves: false, ..BULK }] {
+    for limits in [Limits::SMALL, Limits { allows_moves: false, ..BULK }] {
         server.limits = limits;
         match server.run(&command) {
             (replies, _) if matches!(replies[0], Reply::Refused(_)) => {}

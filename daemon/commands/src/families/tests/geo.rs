@@ -18,7 +18,7 @@ fn names(members: &[&'static str]) -> Reply {
 #[test]
 fn a_search_reads_only_its_cells_and_stays_within_the_limits() {
     let mut server = grid();
-    server.limits = Limits { read_rows: 200, edited_rows: 10, ..Limits::ONE_ENTRY };
+    server.limits = Limits { read_rows: 200, edited_rows: 10, ..Limits::SMALL };
     for (command, members, passes) in [
         ("geosearch g fromlonlat 5.01 2.02 byradius 10.5 km asc", &["2050", "2150", "2051"][..], 2),
         ("geosearch g frommember 2050 bybox 5 5 km", &["2050"], 3),
@@ -35,7 +35,7 @@ fn a_search_reads_only_its_cells_and_stays_within_the_limits() {
         assert!(matches!(&replies[0], Reply::Refused(error) if error.limit == Limit::Elements), "{command}");
         assert!(cost.read < 200 && cost.written == 0, "{command}: {cost:?}");
     }
-    server.limits = Limits::ONE_ENTRY;
+    server.limits = Limits::SMALL;
     let vertices = " 0 0 9 0 9 4".repeat(2000);
     assert!(matches!(server.ask(&format!("geosearch g bypolygon 6000{vertices}")), Reply::Refused(_)));
     server.meter = Meter::new(100 << 10);

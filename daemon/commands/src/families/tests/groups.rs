@@ -44,7 +44,7 @@ fn batches_with_short_answers_and_cuts_match_single_commands() {
         let mut rng = Rng::from_u64(seed);
         let mut plain = delivered(12);
         let mut batched = delivered(12);
-        plain.limits = Limits::ONE_ENTRY;
+        plain.limits = Limits::SMALL;
         for _ in 0..12 {
             batched.answer_limit = [None, Some(1), Some(3), Some(100)][rng.below(4) as usize];
             let commands = Vec::from_iter((0..=rng.below(8)).map(|_| random_command(&mut rng)));
@@ -138,7 +138,7 @@ fn garbage_rows_cause_no_panic() {
         let mut server = delivered(4);
         server.answer_limit = rng.chance(0.5).then_some(3);
         if round % 2 == 0 {
-            server.limits = Limits::ONE_ENTRY;
+            server.limits = Limits::SMALL;
         }
         corrupt(&mut server, &mut rng);
         assert_eq!(server.run(&[(); 30].map(|()| random_command(&mut rng))).0.len(), 30);

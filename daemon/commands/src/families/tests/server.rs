@@ -7,7 +7,6 @@ use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::database::Database;
 use haystack_wire::layout::companion;
-use haystack_wire::level::Level;
 use haystack_wire::message::data::Action;
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::patch::Parts;
@@ -144,7 +143,6 @@ fn parse(command: &str, unix_ms: u64) -> Result<Op, Reply> {
         unix_ms,
         value_limit: 1 << 20,
         database: Database::default(),
-        level: Level::LATEST,
         may_write: true,
         is_cluster: false,
         is_no_touch: false,

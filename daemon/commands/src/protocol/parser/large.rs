@@ -180,7 +180,7 @@ mod tests {
             for piece in input.chunks(piece) {
                 parser.push(piece);
                 loop {
-                    match parser.next_within(false, &LIMITS).unwrap() {
+                    match parser.next(false, &LIMITS).unwrap() {
                         Some(request) => parsed.push(request),
                         None if parser.needs_memory() => parser.grant(parser.demand()),
                         None => break,
@@ -198,11 +198,11 @@ mod tests {
         for lengths in [&[3; 9][..], &[3, 200, 1], &[3, LONG_BYTES, 1]] {
             let mut parser = Parser::default();
             parser.push(&[encode(&words(lengths)), encode(&words(&[4]))].concat());
-            assert_eq!(parser.next_within(false, &LIMITS), Ok(None));
+            assert_eq!(parser.next(false, &LIMITS), Ok(None));
             let outline = parser.outline().unwrap();
             assert_eq!((&outline.name.unwrap()[..], outline.words), (&b"aaa"[..], lengths.len()));
             parser.skip_large();
-            assert_eq!(parser.next_within(false, &LIMITS), Ok(Some(Parsed::Request(words(&[4])))));
+            assert_eq!(parser.next(false, &LIMITS), Ok(Some(Parsed::Request(words(&[4])))));
             assert!(parser.is_empty());
         }
     }
@@ -211,7 +211,7 @@ mod tests {
     fn a_long_string_is_not_stored_before_its_memory_is_granted() {
         let mut parser = Parser::default();
         parser.push(&encode(&words(&[3, LONG_BYTES])));
-        assert_eq!(parser.next_within(false, &LIMITS), Ok(None));
+        assert_eq!(parser.next(false, &LIMITS), Ok(None));
         assert!(parser.needs_memory() && parser.demand() > LONG_BYTES && parser.buffered() > LONG_BYTES);
     }
 }

@@ -66,6 +66,7 @@ impl Parser {
 mod tests {
     use super::super::Parsed;
     use super::*;
+    use crate::protocol::parser::tests::LIMITS;
 
     fn set(len: usize) -> (Vec<Bytes>, Vec<u8>) {
         let words = vec!["SET".into(), "key".into(), vec![b'v'; len].into(), "NX".into()];
@@ -80,9 +81,9 @@ mod tests {
         let mut parser = Parser::default();
         parser.push(&input[..64 << 10]);
         let buffer = parser.buffer.as_ptr().addr();
-        assert_eq!(parser.next(false), Ok(None));
+        assert_eq!(parser.next(false, &LIMITS), Ok(None));
         parser.push(&input[64 << 10..]);
-        let Ok(Some(Parsed::Request(parsed))) = parser.next(false) else { panic!("no request") };
+        let Ok(Some(Parsed::Request(parsed))) = parser.next(false, &LIMITS) else { panic!("no request") };
         assert!(parsed == words && parsed[2].as_ptr().addr() - buffer < 100);
         assert!(parser.is_empty() && parser.memory() < BYTES_MIN);
     }
@@ -97,7 +98,7 @@ mod tests {
             let mut position = 0;
             for piece in input.chunks(piece) {
                 parser.push(piece);
-                while let Some(parsed) = parser.next(false).unwrap() {
+                while let Some(parsed) = parser.next(false, &LIMITS).unwrap() {
                     let (words, input) = expected.next().unwrap();
                     position += input.len() as u64;
                     assert!(parsed == Parsed::Request(words.clone()) && parser.position() == position);

@@ -299,7 +299,7 @@ pub(crate) fn survey_for(
     if session.port == Port::Cluster || !matches!(local, Local::Client | Local::Config | Local::SlowLog) {
         return Ok(None);
     }
-    let has_others = || !shared.cluster.surveyed_nodes(&shared.backend, shared.node_level).is_empty();
+    let has_others = || !shared.cluster.surveyed_nodes(&shared.backend).is_empty();
     let is_wider = |command: &RedisCommand| has_others() && !has_address(&shared.clients, command);
     let command = cluster_command(session, words)?.filter(is_wider);
     if command.is_some() && local == Local::Config {

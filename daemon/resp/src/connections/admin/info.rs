@@ -10,7 +10,6 @@ use haystack_commands::protocol::{Limit, Reply};
 use haystack_commands::pubsub::TopicKind;
 use haystack_commands::table::{COMMANDS, Command};
 use haystack_wire::database::Database;
-use haystack_wire::level::Feature;
 use haystack_wire::message::census::KeyCounts;
 use haystack_wire::slot::SLOTS;
 
@@ -366,8 +365,8 @@ fn is_in(session: &Session, audience: Audience) -> bool {
 }
 
 /// Whether the keys should be counted before `INFO` is answered with these sections.
-pub(crate) fn needs_census(session: &Session, shared: &Shared, wanted: &[Bytes]) -> bool {
-    shared.backend.level.has(Feature::Collections) && session.reads_all() && is_wanted("Keyspace", wanted)
+pub(crate) fn needs_census(session: &Session, wanted: &[Bytes]) -> bool {
+    session.reads_all() && is_wanted("Keyspace", wanted)
 }
 
 pub(crate) fn info(session: &Session, shared: &Shared, wanted: &[Bytes]) -> Reply {

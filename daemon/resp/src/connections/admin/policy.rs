@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use haystack_commands::protocol::{OK, Reply};
 use haystack_wire::Instant;
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::caches::{CacheRule, NO_EVICTION, Policy, Scope};
 use haystack_wire::message::shared::Change;
 
@@ -38,7 +37,6 @@ pub(super) fn policy_name(session: &Session, pool: &Pool) -> &'static str {
 pub(crate) fn set_policy(
     session: &Session,
     pool: &Pool,
-    level: Level,
     name: &[u8],
     deadline: Instant,
 ) -> Result<Option<Task<Result<Reply, Failure>>>, Reply> {
@@ -54,7 +52,7 @@ pub(crate) fn set_policy(
     // Applications set the value that they need whenever they start, and need no right for that. But repeating a change
     // must not succeed before the change itself could.
     let unconfirmed = pool.unconfirmed_policy.clone();
-    let may_repeat = has_right && level.has(Feature::Caches) && unconfirmed.read().is_some();
+    let may_repeat = has_right && unconfirmed.read().is_some();
     let scope = Scope::of(session.database);
     // An administrator who names the policy of a prefix extends it to the whole database.
     let is_current =
@@ -109,23 +107,18 @@ mod tests {
     use crate::{Config, Gateway, Port};
 
     #[test]
-    fn an_unconfirmed_change_delays_the_current_policy_only_if_the_level_has_caches() {
-        for (level, expected) in
-            [(Feature::Caches.level().previous(), "+OK\r\n"), (Feature::Caches.level(), "")]
-        {
-            let address = ([127, 0, 0, 1], 7400).into();
-            let client = haystack_client_core::Config::new(vec![address]);
-            let mut gateway =
-                Gateway::in_pool(Pool::new(1), 0, Config::default(), client, Instant::ZERO, Rng::from_u64(1))
-                    .unwrap();
-            gateway.set_level(level);
-            let [_, second] = ["allkeys-lru", "noeviction"].map(|policy| {
-                let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
-                gateway.handle_input(id, format!("CONFIG SET maxmemory-policy {policy}\n").as_bytes());
-                gateway.run(Instant::ZERO, 0);
-                id
-            });
-            assert_eq!(gateway.output(second), expected.as_bytes());
-        }
+    fn an_unconfirmed_change_delays_the_current_policy() {
+        let address = ([127, 0, 0, 1], 7400).into();
+        let client = haystack_client_core::Config::new(vec![address]);
+        let mut gateway =
+            Gateway::in_pool(Pool::new(1), 0, Config::default(), client, Instant::ZERO, Rng::from_u64(1))
+                .unwrap();
+        let [_, second] = ["allkeys-lru", "noeviction"].map(|policy| {
+            let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
+            gateway.handle_input(id, format!("CONFIG SET maxmemory-policy {policy}\n").as_bytes());
+            gateway.run(Instant::ZERO, 0);
+            id
+        });
+        assert_eq!(gateway.output(second), b"");
     }
 }

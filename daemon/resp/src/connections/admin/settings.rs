@@ -6,7 +6,6 @@ use haystack_commands::glob;
 use haystack_commands::limits::{PATTERN_BYTES_MAX, SPARSE_COUNTER_BYTES_MAX};
 use haystack_commands::protocol::{Limit, OK, Reply, SYNTAX, lowercase, unknown_subcommand, wrong_arity};
 use haystack_wire::database::Database;
-use haystack_wire::level::Feature;
 
 use super::info::reset_info;
 use super::latency::{LATENCY_TRACKING, tracks_latency};
@@ -60,8 +59,7 @@ pub(crate) fn sets_only(words: &[Bytes], setting: &[u8]) -> bool {
 fn settings(session: &Session, shared: &Shared) -> Vec<(&'static str, String)> {
     let config = &shared.config;
     let context = shared.context(session);
-    let databases =
-        if context.level.has(Feature::Collections) && !context.is_cluster { Database::COUNT } else { 1 };
+    let databases = if context.is_cluster { 1 } else { Database::COUNT };
     let mut settings = vec![
         ("appendfsync", if config.is_durable { "always" } else { "no" }.to_owned()),
         ("appendonly", if config.is_durable { "yes" } else { "no" }.to_owned()),

@@ -46,8 +46,6 @@ pub(crate) enum Awaited {
     Map(Request),
     /// The request waits for pub/sub, and is then dispatched again.
     Gate(Request),
-    /// The request needs the cluster's feature level.
-    Level(Request),
     /// `INFO`, with these sections, waits for the keys to be counted.
     Census(Vec<Bytes>),
     /// `CLIENT TRACKING` waits for the partitions to take its prefixes.

@@ -57,7 +57,7 @@ impl Connection {
         Ok(command)
     }
 
-    /// Begins a command, and returns whether it waits: for the feature level, the map, a script's source or pub/sub.
+    /// Begins a command, and returns whether it waits: for the map, a script's source or pub/sub.
     #[inline]
     pub(super) fn must_wait(
         &mut self,
@@ -79,16 +79,11 @@ impl Connection {
                     first.map_or((command, &words[..]), |(command, words)| (*command, &words[..]));
                 self.running.note_large(command, words);
             }
-            if self.needs_level_probe(shared, command, words) {
-                self.start_level_probe(shared, Request::resumed(std::mem::take(words), position));
-                return Ok(true);
-            }
             if let Some(work) = self.prerequisite(shared, command, words, position) {
                 self.begin(shared, work, position);
                 return Ok(true);
             }
         }
-        self.check_database(shared, command)?;
         let involves_pubsub = self.subscriber.is_subscribed()
             || command.publishes()
             || matches!(command.kind, Kind::PubSub(_) | Kind::Exec);
@@ -104,7 +99,7 @@ impl Connection {
     }
 
     /// The work that fetches the partition map or script sources, if the request needs them first.
-    pub(super) fn prerequisite(
+    fn prerequisite(
         &self,
         shared: &Shared,
         command: &Command,

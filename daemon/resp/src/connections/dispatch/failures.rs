@@ -88,9 +88,6 @@ impl Connection {
         let covered = (0..count).take_while(|at| !self.run.get(*at).is_some_and(Step::may_miss)).count();
         for at in 0..count {
             let reply = match failure {
-                Failure::Refused(error) if error.is_of_lane() => {
-                    error.limit.error([&error.text, shared.upgrade_advice()].concat())
-                }
                 Failure::Refused(_) | Failure::Resent => failure.reply(),
                 Failure::Uncertain(_) => {
                     // A shared ticket cannot tell a conditional command whether its own condition held.

@@ -151,7 +151,7 @@ impl Connection {
 
     /// Sends a reply that may be large, although the bulk lane has not encoded it.
     pub(super) fn reply_of_any_size(&mut self, shared: &mut Shared, reply: Reply) {
-        if reply.size() < SHARED_BYTES_MIN || !shared.backend.limits.policy().escalates {
+        if reply.size() < SHARED_BYTES_MIN {
             return self.reply(&reply);
         }
         let mut chunks = reply.into_chunks(self.session.protocol);
@@ -165,7 +165,7 @@ impl Connection {
     #[inline]
     pub(super) fn lacks_room_for(&self, shared: &Shared, replies: &[Reply]) -> bool {
         let is_repeatable = || !self.arrival.is_writing && !self.run.is_empty() && !self.cache.is_on();
-        shared.memory.is_tight() && shared.backend.limits.policy().escalates && is_repeatable() && {
+        shared.memory.is_tight() && is_repeatable() && {
             let bytes = replies.iter().map(Reply::size).sum();
             // The bulk lane encodes a reply of this size, so no read is repeated twice.
             bytes >= ENCODED_BYTES_MIN && !shared.memory.has_room_for(bytes)
@@ -196,8 +196,7 @@ impl Connection {
         let at = (self.life.has_closed() || self.life.is_abandoned())
             .then_some(left_at)
             .or(shared.failover.stop_at());
-        let is_running =
-            matches!(self.awaited, Some(Awaited::Unit(_))) && shared.backend.limits.policy().escalates;
+        let is_running = matches!(self.awaited, Some(Awaited::Unit(_)));
         let may_read = self.session.library.is_unnamed
             && !self.life.is_abandoned()
             && !self.arrival.has_timed_out

@@ -84,7 +84,7 @@ impl Connection {
     fn client(&mut self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
         // Earlier commands of the same transaction may have changed the session.
         self.publish_profile();
-        let Shared { now, clients, tracking, pool, node_level, .. } = shared;
+        let Shared { now, clients, tracking, pool, .. } = shared;
         if let Some(reply) = ThisDaemon::new(*now, clients, &pool.slow_log).run(&mut self.session, words)? {
             return Ok(reply);
         }
@@ -96,9 +96,7 @@ impl Connection {
             (b"no-evict", mode) => _ = is_on(mode)?,
             (b"no-touch", mode) => self.session.is_no_touch = is_on(mode)?,
             (b"reply", [mode]) => return self.session.set_reply_mode(mode),
-            (b"tracking", [_, ..]) => {
-                self.cache.configure(*now, tracking, clients, &self.session, *node_level, words)?
-            }
+            (b"tracking", [_, ..]) => self.cache.configure(*now, tracking, clients, &self.session, words)?,
             (b"caching", [answer]) => return self.cache.mark_next_command(&self.session, answer),
             (b"getredir", []) => return Ok(self.cache.redirect_id()),
             (b"trackinginfo", []) => return Ok(self.cache.tracking_info()),

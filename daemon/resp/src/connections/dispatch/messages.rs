@@ -54,7 +54,6 @@ impl Connection {
         command: &Command,
         words: &[Bytes],
     ) -> Result<Reply, Reply> {
-        shared.context(&self.session).check_level()?;
         check_pubsub(&self.session, command, words)?;
         let Shared { pubsub, backend: Backend { audience, .. }, memory, stats, .. } = shared;
         if command.kind == Kind::PubSub(PubSub::Inspect) {

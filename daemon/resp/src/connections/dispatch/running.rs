@@ -6,7 +6,6 @@ use haystack_commands::op::Op;
 use haystack_commands::protocol::{OK, Reply};
 use haystack_commands::view::Listing;
 use haystack_instrument::mutate;
-use haystack_wire::level::Feature;
 
 use crate::connections::admin::{Announcement, info};
 use crate::connections::alarms::Alarm;
@@ -88,7 +87,7 @@ impl Connection {
         let budget = Budget {
             health: &backend.health,
             // Reads must not fail with a write that waits for a fence.
-            merges_writes: backend.level.has(Feature::Collections) && self.uncertain_writes.is_empty(),
+            merges_writes: self.uncertain_writes.is_empty(),
             is_idle: backend.in_flight() < IDLE_REQUESTS + executor.waiters.queries_in_flight(),
             shares_reads: executor.reads.is_sharing(*now),
         };
@@ -307,7 +306,6 @@ impl Connection {
                 self.uncertain_writes.blocks_scripts = false;
             }
             (Some(Awaited::LastFence(id)), outcome) => self.handle_last_fence(id, outcome.is_ok()),
-            (Some(Awaited::Level(request)), outcome) => self.handle_level_probe(shared, request, outcome),
             (Some(Awaited::Map(request)), _) if shared.topology().is_some() => {
                 self.input.held = Some(request)
             }

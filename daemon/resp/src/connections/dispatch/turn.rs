@@ -137,19 +137,16 @@ impl Connection {
             Ok(Parsed::TooManyWords) => {
                 self.session.abort_transaction();
                 self.reply(&Limit::RequestSize.error(format!(
-                    "ERR the request is too large: the maximum is {} arguments; split it{}",
-                    shared.memory.requests.words,
-                    shared.upgrade_advice()
+                    "ERR the request is too large: the maximum is {} arguments; split it",
+                    shared.memory.requests.words
                 )));
             }
             Ok(Parsed::TooLarge) => {
                 self.session.abort_transaction();
                 self.reply(&Limit::RequestSize.error(format!(
                     "ERR the request is too large: the maximum is {} bytes, \
-                     and {} bytes for a value; split the request or the value{}",
-                    shared.memory.requests.bytes,
-                    shared.config.value_limit,
-                    shared.upgrade_advice()
+                     and {} bytes for a value; split the request or the value",
+                    shared.memory.requests.bytes, shared.config.value_limit
                 )));
             }
             Err(ProtocolError(problem)) => {

@@ -105,10 +105,7 @@ pub(crate) fn failover_reply(total: Option<&Total>) -> Reply {
         Some(count) if count == Failover::NoSuccessor as u64 => Reply::error(
             "NOGOODSLAVE No suitable replica to promote: no other daemon is healthy and serves Redis clients",
         ),
-        Some(_) => {
-            Reply::error("ERR the primary runs an older release; to move its clients, restart that daemon")
-        }
-        None => Reply::error(
+        _ => Reply::error(
             "ERR the primary has not answered, so it may or may not resign; ask for its address again",
         ),
     }

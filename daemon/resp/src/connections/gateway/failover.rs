@@ -21,15 +21,13 @@
 //! `UNCERTAIN` first. Meanwhile, clients that ask for the primary wait, since a dead address would only start their
 //! back-off. If no choice arrives, a node names the healthiest serving daemon that it hears.
 //!
-//! The choice is not in the directory's log, so it works without that group's majority, on a full disk, and before an
-//! upgrade is finalized.
+//! The choice is not in the directory's log, so it works without that group's majority, and on a full disk.
 
 use bytes::Bytes;
 use haystack_commands::protocol::{Protocol, Reply};
 use haystack_commands::pubsub::{Topic, TopicKind};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
-use haystack_wire::level::Feature;
 
 use super::Gateway;
 use crate::connections::config::Port;
@@ -103,15 +101,15 @@ impl Gateway {
     }
 
     pub(super) fn handle_probe(&mut self, group: GroupId) {
-        let Shared { failover: Failover { contact, .. }, backend, node_level, .. } = &mut self.shared;
-        contact.handle_probe(backend, group, node_level.has(Feature::Profiles));
+        let Shared { failover: Failover { contact, .. }, backend, .. } = &mut self.shared;
+        contact.handle_probe(backend, group);
     }
 
     #[cold]
     pub(super) fn check_contact(&mut self) {
-        let Shared { failover: Failover { contact, .. }, backend, node_level, .. } = &mut self.shared;
+        let Shared { failover: Failover { contact, .. }, backend, .. } = &mut self.shared;
         let was_withdrawn = contact.withdrawn_at.is_some();
-        contact.handle_tick(backend, node_level.has(Feature::Profiles));
+        contact.handle_tick(backend);
         if contact.withdrawn_at.is_some() {
             // Clients must have their `UNCERTAIN` before the Sentinels send them elsewhere.
             backend.give_up_writes();

@@ -76,7 +76,7 @@ impl Gateway {
 
     #[cold]
     pub(super) fn run_surveys(&mut self, now: Instant) {
-        let nodes = self.shared.cluster.surveyed_nodes(&self.shared.backend, self.shared.node_level);
+        let nodes = self.shared.cluster.surveyed_nodes(&self.shared.backend);
         let patience = self.shared.config.timeout / TIMEOUT_SHARE;
         while let Some((ids, total)) =
             self.shared.surveys.poll(now, &mut self.shared.backend.client, &nodes, patience)

@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use haystack_client_core::DOWNLOAD_LIMIT;
-use haystack_commands::limits::{Bulk, ENCODED_BYTES_MIN, Limits, RequestLimits, TIMEOUT};
+use haystack_commands::limits::{ENCODED_BYTES_MIN, Limits, TIMEOUT};
 use haystack_commands::protocol::{Protocol, Reply};
-use haystack_wire::level::Feature;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 
 use super::Gateway;
@@ -73,7 +71,7 @@ impl BulkUnit {
 }
 
 impl Gateway {
-    /// Whether this gateway is its pool's bulk lane. It has no connections, and ignores the feature level.
+    /// Whether this gateway is its pool's bulk lane. It has no connections.
     pub const fn is_bulk_lane(&self) -> bool {
         self.shared.index == self.shared.pool.bulk_lane()
     }
@@ -85,35 +83,28 @@ impl Gateway {
 
     /// How many scripts the driver should run at once. One that loops must not block all others, but each may use a core.
     pub fn interpreters(&self) -> usize {
-        self.shared.config.bulk.filter(|_| self.is_bulk_lane()).map_or(2, |bulk| bulk.interpreters())
+        if self.is_bulk_lane() { self.shared.config.bulk.interpreters() } else { 2 }
     }
 
     /// Makes this gateway the bulk lane.
-    pub(super) fn become_bulk_lane(&mut self, bulk: &Bulk) {
+    pub(super) fn become_bulk_lane(&mut self) {
+        let bulk = self.shared.config.bulk;
         let answer_bytes = bulk.answer_bytes(self.shared.config.value_limit);
         let shared = &mut self.shared;
         shared.backend.limits = bulk.large;
-        // The lane is not told the feature level, but exists only at one that has large values.
-        shared.backend.level = Feature::LargeValues.level();
         // A short timeout is meant for the latency of small commands.
         shared.backend.timeout = shared.config.timeout.max(TIMEOUT);
-        let executor = &mut shared.executor;
-        executor.bulk.answer_bytes = answer_bytes;
-        executor.activity.is_enabled = true;
-        executor.jobs.bytes_max = None;
+        shared.executor.bulk.answer_bytes = answer_bytes;
         // A row may hold two long values.
         shared.backend.client.set_download_limit(2 * answer_bytes + ROW_BYTES_MAX);
     }
 
-    /// Sets the limits of an ordinary gateway.
-    pub(super) fn use_bulk_lane(&mut self, is_allowed: bool) {
+    /// Makes this gateway part of the ordinary lane.
+    pub(super) fn join_ordinary_lane(&mut self) {
         let shared = &mut self.shared;
-        let bulk = shared.config.bulk.filter(|_| is_allowed);
-        shared.backend.limits = bulk.map_or(Limits::ONE_ENTRY, |bulk| bulk.small);
-        shared.memory.requests = bulk.map_or(RequestLimits::ONE_ENTRY, |bulk| bulk.requests);
+        shared.backend.limits = shared.config.bulk.small;
         // No budget covers this gateway's reads, so one that meets a long value moves to the bulk lane.
-        shared.backend.client.set_download_limit(if bulk.is_some() { 0 } else { DOWNLOAD_LIMIT });
-        shared.executor.activity.is_enabled = bulk.is_some();
+        shared.backend.client.set_download_limit(0);
         self.apply_capacity();
     }
 

@@ -120,14 +120,11 @@ impl Gateway {
 
     /// Derives the limits of the ordinary lane. What exceeds them moves to the bulk lane, where it can wait for memory.
     pub(super) fn apply_capacity(&mut self) {
-        let Shared { memory, config, backend, executor, .. } = &mut self.shared;
-        let mut job_bytes = JOB_BYTES_MAX.min(memory.capacity / 2);
-        if let Some(bulk) = config.bulk.filter(|_| backend.limits.policy().escalates) {
-            job_bytes = job_bytes.min(bulk.memory_bytes / JOBS_DIVISOR);
-            let request_bytes = if memory.is_tight() { TIGHT_REQUEST_BYTES } else { usize::MAX };
-            memory.requests.small_bytes = bulk.requests.small_bytes.min(request_bytes);
-        }
-        executor.jobs.bytes_max = Some(job_bytes);
+        let Shared { memory, config, executor, .. } = &mut self.shared;
+        let request_bytes = if memory.is_tight() { TIGHT_REQUEST_BYTES } else { usize::MAX };
+        memory.requests.small_bytes = config.bulk.requests.small_bytes.min(request_bytes);
+        executor.jobs.bytes_max =
+            Some(JOB_BYTES_MAX.min(memory.capacity / 2).min(config.bulk.memory_bytes / JOBS_DIVISOR));
     }
 
     /// Adjusts the share. A deficit closes slow clients, once their pace is known. Only if that would be too late, this
@@ -197,7 +194,6 @@ mod tests {
 
     use haystack_commands::limits::{Bulk, SCRIPT_TIMEOUT};
     use haystack_memory::{Budget, Share, Use};
-    use haystack_wire::level::Feature;
     use haystack_wire::rng::Rng;
 
     use super::*;
@@ -206,16 +202,12 @@ mod tests {
     /// A gateway with one connection, in a daemon of 256 MiB.
     fn connected(budget: &Budget) -> (Pool, Gateway, ConnectionId) {
         let address = SocketAddr::from(([127, 0, 0, 1], 7400));
-        let config = Config {
-            bulk: Some(Bulk::new(256 << 20, SCRIPT_TIMEOUT)),
-            value_limit: 16 << 20,
-            ..Config::default()
-        };
+        let config =
+            Config { bulk: Bulk::new(256 << 20, SCRIPT_TIMEOUT), value_limit: 16 << 20, ..Config::default() };
         let client = haystack_client_core::Config::new(vec![address]);
         let pool = Pool::new(1).with_memory(budget.clone());
         let mut gateway =
             Gateway::in_pool(pool.clone(), 0, config, client, Instant::ZERO, Rng::from_u64(1)).unwrap();
-        gateway.set_level(Feature::LargeValues.level());
         let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
         (pool, gateway, id)
     }

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::level::Feature;
 
 use crate::execution::backend::{Backend, ConnectionId, Failure};
 use crate::execution::executor::Executor;
@@ -56,11 +55,7 @@ impl Flights {
     pub(crate) fn name(&mut self, backend: &mut Backend, unit: &mut Unit) {
         // A message's receivers are counted when it is answered, and a read has no commit to follow.
         let writes = unit.writes();
-        if self.is_shared
-            && backend.level.has(Feature::Chains)
-            && writes
-            && unit.steps.iter().all(|it| it.mailbox().is_none())
-        {
+        if self.is_shared && writes && unit.steps.iter().all(|it| it.mailbox().is_none()) {
             unit.order.name = Executor::new_name(backend);
         }
         self.last = unit.order.name.map(|name| (name, backend.now));

@@ -56,7 +56,7 @@ impl Input {
             return self.held.take();
         }
         let position = self.parser.position();
-        let parsed = self.parser.next_within(is_anonymous, limits).transpose();
+        let parsed = self.parser.next(is_anonymous, limits).transpose();
         self.is_starved = parsed.is_none() || self.parser.buffered() == 0;
         if self.parser.is_empty() {
             self.refused_below = self.refused_below.min(self.parser.position());

@@ -63,13 +63,12 @@ impl Allowances {
     }
 
     /// A loan that raises an allowance to at least `needed`, if that takes no waiting. It is generous, since a script that
-    /// exceeds it must start over. Without a bulk lane to which the script could move, it may take all free memory.
-    pub fn lend(&self, needed: Allowance, has_bulk_lane: bool) -> Option<Loan> {
+    /// exceeds it must start over.
+    pub fn lend(&self, needed: Allowance) -> Option<Loan> {
         let free = self.pool.memory.available(Use::Commands) as usize;
-        let (usual, spare) = if has_bulk_lane { (free / 4, free / 3) } else { (free / 2, free) };
-        let allowance = Allowance(self.standing.0 + usual).min(ALLOWANCE_MAX).max(needed);
+        let allowance = Allowance(self.standing.0 + free / 4).min(ALLOWANCE_MAX).max(needed);
         let bytes = allowance.0 - self.standing.0;
-        if allowance > ALLOWANCE_MAX || bytes > spare || has_bulk_lane && self.are_recalled() {
+        if allowance > ALLOWANCE_MAX || bytes > free / 3 || self.are_recalled() {
             return None;
         }
         let mut share = self.pool.memory.share(Use::Commands);
@@ -98,17 +97,14 @@ mod tests {
     }
 
     #[test]
-    fn loans_leave_room_for_commands_unless_there_is_no_bulk_lane() {
+    fn loans_leave_room_for_commands() {
         let (memory, allowances) = in_container(256);
         let free = memory.available(Use::Commands);
-        let loan = allowances.lend(allowances.standing().next(), true).unwrap();
+        let loan = allowances.lend(allowances.standing().next()).unwrap();
         assert_eq!(memory.held(Use::Commands), free / 4);
         let larger = loan.allowance.next();
         drop(loan);
-        assert!(allowances.lend(larger, true).is_none());
-        let all = Allowance(allowances.standing().0 + free as usize);
-        assert!(allowances.lend(all.next(), false).is_none());
-        assert_eq!(allowances.lend(all, false).unwrap().allowance, all);
+        assert!(allowances.lend(larger).is_none());
     }
 
     #[test]
@@ -116,7 +112,7 @@ mod tests {
         let (memory, allowances) = in_container(256);
         let mut records = memory.share(Use::Records);
         let attainable = memory.attainable();
-        let _loan = allowances.lend(allowances.standing().next(), true).unwrap();
+        let _loan = allowances.lend(allowances.standing().next()).unwrap();
         assert!(!allowances.are_recalled());
         records.set(attainable);
         assert!(allowances.are_recalled());
@@ -125,8 +121,8 @@ mod tests {
     #[test]
     fn a_large_host_lends_the_maximum_at_once_and_no_more() {
         let (_, allowances) = in_container(16 << 10);
-        let loan = allowances.lend(allowances.standing().next(), true).unwrap();
+        let loan = allowances.lend(allowances.standing().next()).unwrap();
         assert_eq!(loan.allowance, ALLOWANCE_MAX);
-        assert!(allowances.lend(loan.allowance.next(), true).is_none());
+        assert!(allowances.lend(loan.allowance.next()).is_none());
     }
 }

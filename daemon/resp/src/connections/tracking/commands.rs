@@ -8,12 +8,11 @@ use bytes::Bytes;
 use haystack_commands::context::integer;
 use haystack_commands::protocol::{OK, Reply, SYNTAX, echoed, lowercase};
 use haystack_wire::Instant;
-use haystack_wire::level::{Feature, Level};
 
 use super::{ClientCache, Mode, Settings};
 use crate::connections::clients::{Client, Clients};
 use crate::connections::session::Session;
-use crate::execution::backend::{ConnectionId, Failure};
+use crate::execution::backend::ConnectionId;
 use crate::execution::tracking::Tracking;
 
 /// The arguments of `CLIENT TRACKING ON`.
@@ -125,7 +124,6 @@ impl ClientCache {
         tracking: &mut Tracking,
         clients: &Clients,
         session: &Session,
-        level: Level,
         words: &[Bytes],
     ) -> Result<(), Reply> {
         let options = Options::parse(&words[3..])?;
@@ -141,9 +139,6 @@ impl ClientCache {
         let user = session.user()?;
         let mode = options.mode(self.settings.as_ref().map(|settings| settings.mode))?;
         user.check_right(user.rights.read || mode != Mode::Broadcast, "client|tracking")?;
-        if !level.has(Feature::Tracking) {
-            return Err(Failure::level_error().into());
-        }
         let mut prefixes = options.prefixes;
         check_overlaps(self.settings.as_ref().map(|settings| &settings.prefixes), &prefixes)?;
         if mode == Mode::Broadcast && prefixes.is_empty() {

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use haystack_client_core::data::{Answer, Riders, Substitute};
 use haystack_commands::family::Request;
 use haystack_commands::op::Op;
-use haystack_wire::level::Feature;
 use haystack_wire::message::addition::Addition;
 use haystack_wire::message::data::{Action, Expiry, OpResult, Transaction, Verdict};
 use haystack_wire::message::rows::Type;
@@ -37,7 +36,7 @@ impl Executor {
             && unit.order.name.or(unit.order.after).is_none()
             && matches!(unit.route, Route::Open { .. })
             && !backend.audience.classes().covers_commands();
-        if !is_plain || !backend.level.has(Feature::Additions) {
+        if !is_plain {
             return None;
         }
         // A job can serve a blocked pop in the same commit as the push.
@@ -80,6 +79,8 @@ impl Executor {
                 );
                 self.retry(backend, unit.for_job())
             }
+            // A job's commit needs a lower feature level.
+            Err(failure) if failure.is_level_too_low() => self.retry(backend, unit.for_job()),
             Ok(_) => self.finish(backend, unit, Err(Failure::Uncertain(None))),
             Err(failure) => self.fail(backend, unit, failure),
         }

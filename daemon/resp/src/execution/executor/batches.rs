@@ -11,7 +11,6 @@
 
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
-use haystack_wire::level::Feature;
 
 use super::Executor;
 use crate::execution::backend::Backend;
@@ -37,11 +36,7 @@ impl Batch {
     /// Adds a unit if it fits, which the first always does.
     pub(super) fn add(&mut self, backend: &Backend, unit: &Unit) -> bool {
         let anchor = unit.remote().and_then(|remote| backend.partition(&remote.terms.anchor));
-        let own_max = if backend.client.map().is_none() || !backend.level.has(Feature::Collections) {
-            1
-        } else {
-            unit.batch_max
-        };
+        let own_max = if backend.client.map().is_none() { 1 } else { unit.batch_max };
         let units_max = self.units_max.unwrap_or(own_max).min(own_max);
         let deadline = self.deadline.unwrap_or(unit.deadline);
         let joint = Self {

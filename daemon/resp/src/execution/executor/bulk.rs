@@ -76,8 +76,7 @@ fn blind_writes(backend: &mut Backend, unit: &mut Unit) -> Result<Option<Blind>,
         }
         action => matches!(action, Action::Post { .. }),
     };
-    if !transaction.then.iter().all(is_blind)
-        || backend.may_have_claims() && !removed_keys(&transaction).is_empty()
+    if !transaction.then.iter().all(is_blind) || backend.redelivers && !removed_keys(&transaction).is_empty()
     {
         return Ok(None);
     }

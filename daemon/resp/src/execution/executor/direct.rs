@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use haystack_client_core::data::{Answer, Riders};
 use haystack_instrument::mutated;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Action, Transaction, Verdict};
 use haystack_wire::message::turn::CommitOptions;
 
@@ -17,7 +16,7 @@ use super::additions::sole_request;
 use super::states::State;
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Outcome, Owner};
 use crate::execution::job::{check_key_count, removed_keys};
-use crate::execution::unit::{Method, Unit};
+use crate::execution::unit::Unit;
 
 /// Larger replies to writes are acknowledged at once, so that commands such as `GETDEL` free memory without delay.
 const IDLE_REPLY_BYTES_MAX: usize = 8 << 10;
@@ -43,7 +42,7 @@ impl Unit {
 /// The options of a direct transaction, which `is_merged` if it has the writes of independent commands.
 #[inline]
 pub(super) fn direct_options(backend: &Backend, transaction: &Transaction, is_merged: bool) -> CommitOptions {
-    let unclaimed = if backend.may_have_claims() { removed_keys(transaction) } else { Default::default() };
+    let unclaimed = if backend.redelivers { removed_keys(transaction) } else { Default::default() };
     CommitOptions { is_merged, unclaimed, ..CommitOptions::default() }
 }
 
@@ -93,10 +92,8 @@ impl Executor {
             {
                 self.finish(backend, unit, Err(Failure::Skipped))
             }
-            // Before a locking read, a job has found no collection. Another job would only be invalidated again.
             Ok(Answer::Executed { verdict: Verdict::Then(results), .. })
-                if !unit.may_have_read_collection(&results)
-                    || unit.method == Method::Locking && !backend.level.has(Feature::Collections) =>
+                if !unit.may_have_read_collection(&results) =>
             {
                 self.counts.lookups.note_results(&results);
                 let done = unit.replies(true, &results);
@@ -109,10 +106,6 @@ impl Executor {
             // Only a job learns the type of an empty value. A failed increment has discarded the whole transaction, but in
             // Redis the other commands take effect. One that was too large may fit a job's commit, which has no old values.
             Ok(Answer::Executed { .. }) | Err(Failure::Claimed) => self.retry(backend, unit.for_job()),
-            // The leader may learn of feature level 4 after this gateway. A job on strings does not need that level.
-            Err(it) if backend.level.has(Feature::Collections) && it.is_level_too_low() => {
-                self.retry(backend, unit.for_job())
-            }
             Ok(_) => self.finish(backend, unit, Err(Failure::Uncertain(None))),
             Err(failure) => self.fail(backend, unit, failure),
         }

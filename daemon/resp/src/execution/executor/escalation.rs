@@ -42,7 +42,7 @@ impl Executor {
         self.counts.escalated += 1;
         // No unit follows one in the bulk lane.
         unit.order.name.take().into_iter().for_each(|name| self.jobs.sequences.end(name, false));
-        // Below feature level 5 such a request runs to its end, and shell scripts rely on that.
+        // Shell scripts close their sending side after a request, and rely on one of ordinary size running to its end.
         let runs_on = unit.make_bulk().request_bytes <= REQUEST_BYTES_MAX && unit.calls().next().is_none();
         self.states.set(unit.owner, State::Escalated { runs_on });
         self.escalations.outbox.push_back(Transfer::Run(Box::new(unit)));

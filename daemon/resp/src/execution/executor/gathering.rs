@@ -1,8 +1,8 @@
 //! Lets units on separate keys of one partition share a job.
 //!
-//! This applies to short optimistic writes in the leader's daemon, from feature level 6. A unit waits for others only
-//! while the previous shared job reads, and for at most 1 ms. Scripts, watched transactions and units on keys that have
-//! recently conflicted get jobs of their own.
+//! This applies to short optimistic writes in the leader's daemon. A unit waits for others only while the previous
+//! shared job reads, and for at most 1 ms. Scripts, watched transactions and units on keys that have recently conflicted
+//! get jobs of their own.
 //!
 //! A shared job never waits for a key, since that would delay its unrelated units:
 //!
@@ -18,7 +18,6 @@ use std::time::Duration;
 use haystack_commands::op::Op;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
-use haystack_wire::level::Feature;
 use haystack_wire::sorted::SortedMap;
 
 use super::Executor;
@@ -66,8 +65,7 @@ impl Executor {
     /// The partition in which a unit with free keys may share a job. Nothing about it must suggest that it would delay others.
     pub(super) fn gathers_in(&self, backend: &Backend, unit: &Unit) -> Option<GroupId> {
         let is_short = |step: &Step| matches!(step, Step::Op(Op::Native(_) | Op::Family(_)) | Step::Reply(_));
-        let mut is_plain = backend.level.has(Feature::Chains)
-            && self.gathering.paused_until <= backend.now
+        let mut is_plain = self.gathering.paused_until <= backend.now
             && unit.batch_max == BATCH_UNITS_MAX
             && unit.steps.len() <= STEPS_MAX
             && unit.steps.iter().all(is_short)

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use haystack_commands::protocol::Limit;
 use haystack_instrument::mutate;
 use haystack_wire::Instant;
-use haystack_wire::message::data::{Item, OpResult, UNCOMMITTED};
 
 use super::states::State;
 use super::{Delegation, Executor};
@@ -49,7 +48,6 @@ impl Jobs {
     /// Fails if work that holds so many bytes must stop to free memory. A refusal makes it continue in the bulk lane.
     pub(super) fn check_room(&self, backend: &Backend, bytes: usize) -> Result<(), Failure> {
         match self.bytes_max.filter(|max| self.bytes + self.bytes_elsewhere > *max) {
-            Some(_) if !backend.limits.policy().escalates => Err(Failure::busy()),
             Some(_) if bytes > LIGHT_JOB_BYTES_MAX => Err(Failure::too_large(&backend.limits)),
             _ => Ok(()),
         }
@@ -287,12 +285,6 @@ impl Executor {
                 }
                 // One unit must neither fail the others nor shorten their timeouts.
                 (Some(_), _) if is_shared => self.retry(backend, Unit { batch_max, ..unit }),
-                // Leaders refuse a job's read below feature level 3, which proves that an empty value was a string.
-                (Some(failure), _) if failure.is_level_too_low() && unit.has_read_empty_value() => {
-                    let empty = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
-                    let done = unit.replies(true, &[OpResult::Got(Some(empty))]);
-                    self.finish(backend, unit, Ok(done))
-                }
                 // A client may need a script to release a lock in a full store, so `SCRIPT LOAD` must work there.
                 (Some(Failure::Refused(_)), _) if unit.make_loads_local() => self.retry(backend, unit),
                 (Some(failure), _) => self.fail(backend, unit, failure.clone()),

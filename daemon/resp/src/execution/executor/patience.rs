@@ -34,8 +34,6 @@ const WAIT_MAX: Duration = Duration::from_secs(150);
 /// What the leaders have said about bulk work.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
-    /// Whether the feature level allows bulk work.
-    pub(crate) is_enabled: bool,
     next_inquiry: Instant,
     /// For each partition, until when it counts as answering, and until when as having bulk work.
     answers: SortedMap<GroupId, (Instant, Instant)>,
@@ -105,7 +103,7 @@ impl Executor {
     /// Asks the leaders of the late units' partitions.
     pub(super) fn inquire(&mut self, backend: &mut Backend) {
         let now = backend.now;
-        if !self.activity.is_enabled || now < self.activity.next_inquiry {
+        if now < self.activity.next_inquiry {
             return;
         }
         self.activity.answers.retain(|_, (until, _)| now < *until);

@@ -65,7 +65,7 @@ impl RemoteUnits {
             (_, Some(Failure::Unmergeable)) => Some(Report::Unmergeable.encode()),
             // The receipt may be what exceeded one of these limits.
             (_, Some(Failure::Refused(error)))
-                if !matches!(error.limit, Limit::StoreFull | Limit::DataSize | Limit::FeatureLevel) =>
+                if !matches!(error.limit, Limit::StoreFull | Limit::DataSize) =>
             {
                 Some(Report::Refused(error).encode())
             }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
-use haystack_wire::level::Feature;
 use haystack_wire::message::addition::Addition;
 
 use super::Executor;
@@ -114,11 +113,7 @@ impl Executor {
         if let Some(key) = unit.unreachable_key(backend).filter(|_| stage != Stage::Probed) {
             return Next::Probe(Probed::Keys, [silent(unit), vec![key.clone()]].concat());
         }
-        if !spans
-            && unit.is_direct()
-            && backend.level.has(Feature::Collections)
-            && unit.shared_mailbox().is_none()
-        {
+        if !spans && unit.is_direct() && unit.shared_mailbox().is_none() {
             // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
             return Next::Start;
         }

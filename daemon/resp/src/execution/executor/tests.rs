@@ -8,7 +8,6 @@ use haystack_commands::context::Context;
 use haystack_commands::limits::{Limits, TIMEOUT};
 use haystack_commands::op::Op;
 use haystack_commands::table::{self, Command};
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Item, Observed, OpResult, Response, UNCOMMITTED, Verdict};
 use haystack_wire::rng::Rng;
 
@@ -25,12 +24,7 @@ fn op(line: &'static str) -> Op {
     let table::Kind::Data(definition) = Command::of(&words).unwrap().kind else {
         panic!("no command on data")
     };
-    Op::parse(
-        definition,
-        &words,
-        Context { level: Feature::Collections.level(), value_limit: 99, ..Context::default() },
-    )
-    .unwrap()
+    Op::parse(definition, &words, Context { value_limit: 99, ..Context::default() }).unwrap()
 }
 
 fn unit(lines: &'static str) -> Unit {
@@ -74,9 +68,14 @@ fn a_direct_read_of_an_empty_value_continues_in_a_job() {
     executor.submit(backend, unit("GET k"));
     expect(executor, "Direct");
     let empty = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
-    executor.handle_direct(backend, OWNER, executed(vec![OpResult::Got(Some(empty))]));
+    executor.handle_direct(backend, OWNER, executed(vec![OpResult::Got(Some(empty.clone()))]));
     expect(executor, "InJob");
-    executor.handle_job(backend, (1, 0), Err(Failure::level_error().into()));
+    let keys = vec![Observed::Present(empty)];
+    executor.handle_job(
+        backend,
+        (1, 0),
+        Ok(Answer::Response(Response::Observed { at: Default::default(), keys })),
+    );
     expect(executor, "Ok(Replies([Bulk(b\"\")]))");
     executor.submit(backend, unit("GET a; GET b"));
     expect(executor, "Reading");
@@ -143,4 +142,29 @@ fn a_push_waits_until_the_pop_that_it_wakes_is_parked() {
     assert!(matches!(executor.states.all[&push], State::InJob(1)));
     executor.handle_parking(backend, 2);
     expect(executor, "Queued");
+}
+
+#[test]
+fn a_unit_runs_again_until_its_leader_knows_the_feature_level() {
+    let (executor, backend) = &mut start(Limits::SMALL);
+    executor.submit(backend, unit("INCR n"));
+    executor.handle_direct(backend, OWNER, Err(Failure::level_too_low()));
+    expect(executor, "Direct");
+    executor.handle_direct(backend, OWNER, executed(vec![OpResult::Number(1)]));
+    expect(executor, "Ok(Replies([Integer(1)]))");
+
+    executor.submit(backend, unit("HSETNX k a 1"));
+    executor.handle_job(backend, (1, 0), Err(Failure::level_too_low()));
+    executor.handle_job(backend, (2, 0), absent(1));
+    executor.handle_job(backend, (2, 0), Err(Failure::level_too_low()));
+    executor.handle_job(backend, (3, 0), absent(1));
+    executor.handle_job(backend, (3, 0), executed(Vec::new()));
+    expect(executor, "Ok(Replies([Integer(1)]))");
+
+    executor.forward(backend, unit("HSETNX k a 1"), false);
+    executor.handle_report(backend, OWNER, Err(Failure::level_too_low()));
+    expect(executor, "InJob");
+    backend.now = NOW + TIMEOUT;
+    executor.handle_job(backend, (4, 0), Err(Failure::level_too_low()));
+    expect(executor, "Err(Unavailable(");
 }

@@ -25,7 +25,6 @@ use haystack_commands::limits::DELIVERED_ENTRIES_WHEN_FULL;
 use haystack_commands::protocol::Limit;
 use haystack_commands::pubsub::{add_post, database_of_mailbox};
 use haystack_instrument::{mutate, mutated};
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Op, Transaction, Verdict};
 use haystack_wire::message::turn::CommitOptions;
 
@@ -133,16 +132,7 @@ impl Job {
         mutate!(cx.backend, DiscoveredKeyUnchecked => let conditions = self.omit_discovered(conditions));
         mutate!(cx.backend, ChainVersionUnchecked => let conditions = Self::omit_chained(conditions));
         let transaction = Transaction { conditions, then, otherwise: Vec::new() };
-        if publishes {
-            self.commit_and_post(cx, transaction)
-        } else if !cx.backend.level.has(Feature::Collections)
-            && let Some(compact) = self.compact(&transaction)
-        {
-            self.attempt.is_compact = true;
-            self.submit(cx, compact)
-        } else {
-            self.submit(cx, transaction)
-        }
+        if publishes { self.commit_and_post(cx, transaction) } else { self.submit(cx, transaction) }
     }
 
     fn commit_and_post(&mut self, cx: &mut Context<'_>, mut transaction: Transaction) -> JobResult {
@@ -212,7 +202,7 @@ impl Job {
         let mut riders = Riders::default();
         riders.after = after;
         riders.is_tentative = self.is_gathered && !mutated!(cx.backend, SharedCommitWaits);
-        if !self.fallbacks.is_unguarded && !mutated!(cx.backend, WatchUnguarded) {
+        if !mutated!(cx.backend, WatchUnguarded) {
             riders.absences = self.absences();
         }
         // With a list of receipts, the commit does not wait for other partitions' keys, and the job takes a turn instead.
@@ -228,13 +218,6 @@ impl Job {
     }
 
     pub(super) fn on_committed(&mut self, cx: &mut Context<'_>, outcome: Outcome) -> JobResult {
-        if outcome.as_ref().is_err_and(Failure::is_level_too_low)
-            && !self.fallbacks.is_unguarded
-            && !self.absences().is_empty()
-        {
-            self.fallbacks.is_unguarded = true;
-            return Ok(self.take_turn(cx));
-        }
         // A split has separated the keys of a move.
         if matches!(outcome, Err(Failure::Split)) && self.inputs.limits.allows_moves {
             return self.copy_instead(cx);
@@ -277,11 +260,7 @@ impl Job {
             Answer::Executed { at, verdict } => {
                 // The commit has ended the turn in every partition, unless it was a large one.
                 self.turn.id = self.turn.id.filter(|_| self.policy().renews_turns);
-                let is_compact = std::mem::take(&mut self.attempt.is_compact);
-                if let Verdict::Then(results) = verdict {
-                    if is_compact {
-                        self.take_compact_results(&results);
-                    }
+                if matches!(verdict, Verdict::Then(_)) {
                     self.position_reports(at.index);
                     // A commit without writes runs as a read, whose position is that of another client's next write.
                     self.evaluation.writers.iter().for_each(|unit| self.units[*unit].record_commit(at));

@@ -7,7 +7,6 @@ use haystack_client_core::OpId;
 use haystack_client_core::data::Answer;
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::ids::Version;
-use haystack_wire::level::Feature;
 use haystack_wire::message::chain::{PREDECESSORS_MAX, Predecessor};
 use haystack_wire::message::data::{Transaction, UNCOMMITTED, Verdict};
 
@@ -153,7 +152,7 @@ impl Job {
     /// Whether all keys of a commit lie in one partition that this daemon leads. Only its log orders two commits, and
     /// only a local read is cheap enough to be worth repeating for each.
     pub(super) fn is_chainable(&self, cx: &Context<'_>, transaction: &Transaction) -> bool {
-        let Some(map) = cx.backend.client.map().filter(|_| cx.backend.level.has(Feature::Chains)) else {
+        let Some(map) = cx.backend.client.map() else {
             return false;
         };
         if let [only] = &map.partitions[..] {

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Reply, SYNTAX, lowercase};
 use haystack_commands::view::{Listed, Listing, Listings};
-use haystack_wire::level::Feature;
 
 use crate::execution::backend::{Backend, Failure};
 use crate::execution::cursors::Cursors;
@@ -60,7 +59,7 @@ impl Lister {
             results: Locked::new(earlier),
             status: Locked::default(),
             cursors: backend.cursors.clone(),
-            may_have_claims: backend.may_have_claims(),
+            may_have_claims: backend.redelivers,
             bytes_max,
         };
         (lister.clone(), Task::new(|io| lister.read_all(io, missed)))
@@ -91,8 +90,7 @@ impl Lister {
     }
 
     async fn read(&self, io: &Io, listing: &Listing) -> Result<Listed, Failure> {
-        let is_level_4 = io.read().level.has(Feature::Collections);
-        let mut walk = match self.walk(listing, is_level_4) {
+        let mut walk = match self.walk(listing) {
             Ok(walk) => walk.with_bytes_max(self.bytes_max),
             Err(error) => return listed(&error),
         };
@@ -103,8 +101,8 @@ impl Lister {
     }
 
     /// The words are checked again, since they may come from an untrusted interpreter.
-    fn walk(&self, Listing { words, database, prefixes }: &Listing, is_level_4: bool) -> Result<Walk, Reply> {
-        let keyspace = Keyspace::new(is_level_4, [*database].into_iter(), prefixes);
+    fn walk(&self, Listing { words, database, prefixes }: &Listing) -> Result<Walk, Reply> {
+        let keyspace = Keyspace::new([*database].into_iter(), prefixes);
         let (name, arguments) = words.split_first().ok_or(SYNTAX)?;
         match (&*lowercase(name), arguments) {
             (b"dbsize", []) => Walk::new(Goal::Count, keyspace, None),

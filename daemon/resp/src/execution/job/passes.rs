@@ -15,7 +15,6 @@ use haystack_commands::script::{Batch, Call, Guessing, Outcome, Quota};
 use haystack_commands::view::{Misses, Needs};
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
-use haystack_wire::level::Feature;
 use haystack_wire::message::rows::Select;
 
 use super::evaluation::Evaluation;
@@ -62,7 +61,7 @@ impl Job {
         is_atomic: bool,
     ) -> JobResult {
         self.inputs.reset(&self.units, seen);
-        self.inputs.may_have_claims = cx.backend.may_have_claims();
+        self.inputs.may_have_claims = cx.backend.redelivers;
         self.inputs.outbox.classes = cx.backend.audience.classes();
         self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
         // A read that may precede the connection's earlier write must be validated after it.
@@ -285,14 +284,13 @@ impl Job {
     }
 
     fn request_missed(&mut self, cx: &mut Context<'_>) -> Progress {
-        let mode = if cx.backend.level.has(Feature::Collections) { Mode::Peek } else { Mode::Confirmed };
         self.attempt.supplement_start = cx.now;
         self.attempt.effort.begin_read(cx.now);
         let mut wants = Wants::from(&self.evaluation.view.misses.needs);
         if self.attempt.is_pinned {
             wants.pin(|key| self.inputs.pinning_of(key));
         }
-        self.begin_round(cx, mode, wants, Purpose::Supplement)
+        self.begin_round(cx, Mode::Peek, wants, Purpose::Supplement)
     }
 
     /// Continues with the state that was read for each missed key.

@@ -8,7 +8,6 @@ use haystack_commands::event_classes::EventClasses;
 use haystack_commands::native::{Change, Native, Output};
 use haystack_commands::op::Op;
 use haystack_wire::Instant;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Expiry, Observed, Response, Wanted};
 use haystack_wire::message::fetch::KeyRequest;
 
@@ -42,7 +41,7 @@ impl Setting {
     }
 
     pub(super) fn run(&mut self, backend: &mut Backend) {
-        if backend.level.has(Feature::Collections) && self.due.take_if(|due| *due <= backend.now).is_some() {
+        if self.due.take_if(|due| *due <= backend.now).is_some() {
             // A peek involves only the leader, so it does not keep an idle partition's replicas busy.
             let keys = vec![Wanted { key: KEY, needs_value: true }];
             let request = Request::from(KeyRequest::Fetch { is_peek: true, keys, selections: Vec::new() });

@@ -1,16 +1,18 @@
 //! Walks of partitions that split, or that are far larger than a command can search.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use haystack_commands::context::Context;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{ClusterId, Epoch, GroupId, HistoryId, ViewId};
-use haystack_wire::message::census::Census;
+use haystack_wire::message::census::{Census, KeyCounts};
 use haystack_wire::message::data::{Item, UNCOMMITTED, Verdict};
 use haystack_wire::message::directory::{GroupView, Partition};
+use haystack_wire::slot::slot_of;
 
 use super::*;
-use crate::execution::task::{Outcome, Task};
+use crate::execution::task::Task;
 
 struct Store {
     keys: Vec<Bytes>,
@@ -68,6 +70,11 @@ fn page<'a>(mut keys: impl Iterator<Item = &'a Bytes>, count: usize) -> Outcome 
     let entries =
         keys.by_ref().take(count).map(|key| Listed { key: key.clone(), item: item.clone() }).collect();
     Ok(Answer::Response(Response::Page { at: UNCOMMITTED.index, entries, more: keys.next().is_some() }))
+}
+
+fn census(slots: SlotRange, keys: usize) -> Outcome {
+    let databases = vec![KeyCounts { keys: keys as u64, ..KeyCounts::default() }];
+    Ok(Answer::Response(Response::Census(Census { slots, databases })))
 }
 
 impl Store {
@@ -169,9 +176,15 @@ fn walk_across_splits(goal: Goal, keys: &[Bytes], split_after: usize) -> Walk {
     let keys_in =
         |slots: SlotRange| keys.iter().filter(move |key| (slots.first..=slots.last).contains(&slot_of(key)));
     let map = |requests| split_map(if requests < split_after { 2 } else { 4 });
-    run(Walk::new(goal, all_keys(), None).unwrap(), map, |request| match request {
-        Request::Query(Query::Count { slots }) => {
-            Ok(Answer::Response(Response::Count(keys_in(slots).count() as u64)))
+    let requests = Cell::new(0);
+    let current_map = |count| {
+        requests.set(count);
+        map(count)
+    };
+    run(Walk::new(goal, all_keys(), None).unwrap(), current_map, |request| match request {
+        Request::Query(Query::Census { slot }) => {
+            let slots = map(requests.get()).partition_of(slot).unwrap().slots();
+            census(slots, keys_in(slots).count())
         }
         Request::Query(Query::List { slots, prefix, after, .. }) => {
             page(keys_in(slots).filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 1)
@@ -191,12 +204,12 @@ fn keys_and_dbsize_cover_each_key_once_whenever_a_partition_splits() {
     }
 }
 
-/// Runs a walk of one partition at this feature level, with two keys per page. Also returns the number of requests.
-fn walk_at_level(walk: Walk, is_level_4: bool, keys: &mut BTreeSet<Bytes>) -> (Walk, usize) {
+/// Runs a walk of one partition, with two keys per page. Also returns the number of requests. The leader has yet to learn
+/// the feature level, so it refuses a flush in one entry.
+fn walk_in_pages(walk: Walk, keys: &mut BTreeSet<Bytes>) -> (Walk, usize) {
     let mut requests = 0;
     let answer = |request| {
         requests += 1;
-        let slots = map().partitions[0].slots();
         match request {
             Request::Query(Query::List { prefix, after, .. }) => {
                 page(keys.iter().filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 2)
@@ -205,10 +218,7 @@ fn walk_at_level(walk: Walk, is_level_4: bool, keys: &mut BTreeSet<Bytes>) -> (W
                 keys.retain(|key| deletes.then.iter().all(|op| op.key != key));
                 Ok(Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(Vec::new()) })
             }
-            _ if is_level_4 => {
-                Ok(Answer::Response(Response::Census(Census { slots, databases: Vec::new() })))
-            }
-            _ => Err(Failure::Refused(Failure::level_error())),
+            _ => Err(Failure::level_too_low()),
         }
     };
     (run(walk, |_| map(), answer), requests)
@@ -222,18 +232,35 @@ fn keys_of_all_databases() -> BTreeSet<Bytes> {
 
 #[test]
 fn scan_of_database_0_passes_the_other_databases_in_one_request_even_when_it_is_late() {
-    let keyspace = Keyspace { is_level_4: true, ..all_keys() };
-    let walk = Walk::new(Goal::Scan(10), keyspace, None).unwrap();
-    let (walk, requests) = walk_at_level(walk, true, &mut keys_of_all_databases());
+    let walk = Walk::new(Goal::Scan(10), all_keys(), None).unwrap();
+    let (walk, requests) = walk_in_pages(walk, &mut keys_of_all_databases());
     assert_eq!(requests, 2);
     assert_eq!((walk.next_cursor(), walk.keys), (0, vec!["a".into(), "~".into()]));
 }
 
 #[test]
-fn flush_by_a_gateway_that_assumes_level_3_spares_other_databases_only_if_they_exist() {
-    for (is_level_4, remaining) in [(true, 1000), (false, 0)] {
-        let mut keys = keys_of_all_databases();
-        walk_at_level(Walk::new(Goal::Delete, all_keys(), None).unwrap(), is_level_4, &mut keys);
-        assert_eq!(keys.len(), remaining);
+fn a_refused_flush_deletes_pages_and_spares_the_other_databases() {
+    let mut keys = keys_of_all_databases();
+    walk_in_pages(Walk::new(Goal::Delete, all_keys(), None).unwrap(), &mut keys);
+    assert_eq!(keys.len(), 1000);
+}
+
+#[test]
+fn a_walk_repeats_a_query_for_a_limited_time_until_the_leader_knows_the_feature_level() {
+    for (refusals, expected) in [(2, Some(7)), (3, None)] {
+        let mut walk = Walk::new(Goal::Count, all_keys(), None).unwrap();
+        let task = Task::new(async move |io| walk.run(&io).await.map(|()| walk.count));
+        let io = task.io.clone();
+        let mut requests = 0;
+        let answer = |_| {
+            requests += 1;
+            io.write().now += TIMEOUT / 3;
+            if requests > refusals {
+                census(map().partitions[0].slots(), 7)
+            } else {
+                Err(Failure::level_too_low())
+            }
+        };
+        assert_eq!(drive(task, |_| map(), answer).ok(), expected);
     }
 }

@@ -15,7 +15,6 @@ use haystack_core::config::SplitLimits;
 use haystack_core::mutation::Mutations;
 use haystack_resp::Reply;
 use haystack_wire::ids::GroupId;
-use haystack_wire::level::Feature;
 use haystack_wire::message::caches::{CacheRule, Policy, Scope};
 use haystack_wire::message::data::{Action, Expiry, Transaction};
 use haystack_wire::message::plan::Order;
@@ -50,14 +49,6 @@ fn scenario(seed: u64, nodes: usize, degree: u32, partitions: u32) -> Scenario {
     scenario.shape.degree = degree;
     scenario.memory_limit = Some(LIMIT);
     scenario
-}
-
-fn start(seed: u64, scenario: Scenario, mutations: Mutations) -> Result<Cluster, Violation> {
-    let mut sim = lab::start(seed, scenario, mutations)?;
-    sim.await_state("caches exist", |world| {
-        world.record.references.directory().mode().level.has(Feature::Caches)
-    })?;
-    Ok(sim)
 }
 
 /// A node that has just been cut off refuses changes until it knows the coordinator again.
@@ -138,7 +129,7 @@ fn raced_key(number: usize) -> Bytes {
 /// A native client changes the keys, while other writes make the leaders evict. Their peers are far away, so they
 /// choose some keys whose changes are appended and not yet applied.
 fn race(seed: u64, mutations: Mutations, rule: &str, racer: fn(usize) -> Vec<Transaction>) -> Check {
-    let sim = &mut start(seed, scenario(seed, 3, 3, 4), mutations)?;
+    let sim = &mut lab::start(seed, scenario(seed, 3, 3, 4), mutations)?;
     set_rule(sim, rule, true)?;
     run(sim, writes("cache:", 0..RACED_KEYS).map(|write| [write, command("EX 9000")].concat()))?;
     super::separate(sim, 20 * MILLIS);
@@ -182,7 +173,7 @@ pub(crate) fn a_victim_that_is_persisted(seed: u64, mutations: Mutations) -> Che
 
 /// The leader's eviction waits for its followers' disks, while the change of the rules passes through other nodes.
 pub(crate) fn a_rule_that_is_removed_during_an_eviction(seed: u64, mutations: Mutations) -> Check {
-    let sim = &mut start(seed, scenario(seed | 1, 7, 3, 1), mutations)?;
+    let sim = &mut lab::start(seed, scenario(seed | 1, 7, 3, 1), mutations)?;
     change(sim, &Change::MemoryLimit(Some(2 * LIMIT)))?;
     change(sim, &Change::Confirm)?;
     run(sim, writes("key", 0..470))?;
@@ -207,7 +198,7 @@ pub(crate) fn a_rule_that_is_removed_during_an_eviction(seed: u64, mutations: Mu
 
 /// The node has the only replica of its partitions, so it leads them before it hears from its distant peers.
 pub(crate) fn a_node_that_missed_the_removal_of_a_rule(seed: u64, mutations: Mutations) -> Check {
-    let sim = &mut start(seed, scenario(seed | 1, 3, 1, 6), mutations)?;
+    let sim = &mut lab::start(seed, scenario(seed | 1, 3, 1, 6), mutations)?;
     set_rule(sim, "0", true)?;
     run(sim, writes("key", 0..150))?;
     let count_keys = |world: &World| world.stores().map(|store| store.len()).sum::<u64>();
@@ -229,7 +220,7 @@ pub(crate) fn a_node_that_missed_the_removal_of_a_rule(seed: u64, mutations: Mut
 /// first eviction applies, and must evict no more for that.
 pub(crate) fn an_eviction_that_applies_late(seed: u64, mutations: Mutations) -> Check {
     let evicted_at = |round_trip: u64| -> Result<u64, Violation> {
-        let sim = &mut start(seed, scenario(seed, 3, 3, 1), mutations)?;
+        let sim = &mut lab::start(seed, scenario(seed, 3, 3, 1), mutations)?;
         change(sim, &Change::MemoryLimit(Some(3 * LIMIT)))?;
         set_rule(sim, "0", true)?;
         run(sim, writes("key", 0..550))?;
@@ -251,7 +242,7 @@ pub(crate) fn an_eviction_that_applies_late(seed: u64, mutations: Mutations) -> 
 
 /// Writes far more than the room that caches keep free. Neither partition is led by the node that lacks the room.
 fn write_large(seed: u64, mutations: Mutations, key: &str) -> Check {
-    let sim = &mut start(seed, scenario(seed, 3, 3, 4), mutations)?;
+    let sim = &mut lab::start(seed, scenario(seed, 3, 3, 4), mutations)?;
     lead(sim, partition_of(&sim.world, key), 2)?;
     lead(sim, partition_of(&sim.world, "{a}"), 1)?;
     set_rule(sim, "0:{a}cache:", true)?;
@@ -270,7 +261,7 @@ pub(crate) fn a_large_write_beside_a_full_cache(seed: u64, mutations: Mutations)
 
 /// The oldest keys are read again and again, while others pass through.
 pub(crate) fn keys_that_are_only_read(seed: u64, mutations: Mutations) -> Check {
-    let sim = &mut start(seed, scenario(seed, 3, 3, 1), mutations)?;
+    let sim = &mut lab::start(seed, scenario(seed, 3, 3, 1), mutations)?;
     set_rule(sim, "0", true)?;
     run(sim, writes("hot", 0..10))?;
     let mut last = None;
@@ -290,7 +281,7 @@ pub(crate) fn a_cache_above_the_split_size(seed: u64, mutations: Mutations) -> C
     let report_period = Duration::from_secs(2);
     let size = LIMIT / 4;
     scenario.splits = Some(SplitLimits { report_period, size, unsplit_max: size, ..SplitLimits::default() });
-    let sim = &mut start(seed, scenario, mutations)?;
+    let sim = &mut lab::start(seed, scenario, mutations)?;
     let has_split = |world: &World| world.record.references.map().is_some_and(|map| map.partitions.len() > 1);
     set_rule(sim, "0:cache:", true)?;
     run(sim, writes("cache:", OVERFLOW))?;

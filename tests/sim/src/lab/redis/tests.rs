@@ -1,8 +1,8 @@
 //! Scenarios for Redis gateways that have no mutation.
 
+mod collections;
 mod cuts;
 mod guesses;
-mod levels;
 mod mailboxes;
 mod port;
 mod waiters;

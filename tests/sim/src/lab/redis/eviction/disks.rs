@@ -6,9 +6,10 @@ use std::rc::Rc;
 use haystack_core::mutation::Mutations;
 use haystack_resp::Reply;
 
-use super::{PARTITION, evictions, lead, run, scenario, set_rule, start, writes};
+use super::{PARTITION, evictions, lead, run, scenario, set_rule, writes};
 use crate::check::{Check, ensure};
 use crate::cluster::Cluster;
+use crate::lab;
 use crate::lab::SEGMENT;
 use crate::lab::redis::connect;
 use crate::phases::workloads::await_gateways;
@@ -41,7 +42,7 @@ impl Rig {
             storage.limits.batch = SEGMENT;
             storage.replays = 0;
         }
-        let sim = start(1, scenario, Mutations::none()).unwrap();
+        let sim = lab::start(1, scenario, Mutations::none()).unwrap();
         let mut rig = Self { sim, next_key: Rc::default(), was_short: false };
         rig.resize(disks);
         rig.sim.pass(3 * SECONDS).unwrap();

@@ -8,8 +8,9 @@ use std::rc::Rc;
 use haystack_core::mutation::Mutations;
 use haystack_resp::Reply;
 
-use super::{LIMIT, VALUE_BYTES, evictions, scenario, set_rule, start};
+use super::{LIMIT, VALUE_BYTES, evictions, scenario, set_rule};
 use crate::check::{Check, Violation, ensure};
+use crate::lab;
 use crate::lab::redis::faults::{Fault, suffer};
 use crate::lab::redis::{GATEWAYS, connect, separate};
 use crate::phases::workloads::await_gateways;
@@ -42,7 +43,7 @@ struct Progress {
 }
 
 pub(super) fn through_faults(seed: u64, nodes: usize, mutations: Mutations) -> Check {
-    let sim = &mut start(seed, scenario(seed | 1, nodes, 3, 1), mutations)?;
+    let sim = &mut lab::start(seed, scenario(seed | 1, nodes, 3, 1), mutations)?;
     ["0:cache:", "0:ttl:=volatile-lru"].into_iter().try_for_each(|rule| set_rule(sim, rule, true))?;
     separate(sim, 20 * MILLIS);
     let progress = Rc::new(Progress::default());

@@ -6,10 +6,11 @@ use haystack_wire::ids::GroupId;
 use haystack_wire::message::plan::Order;
 use haystack_wire::message::shared::Change;
 
-use super::{PARTITION, change, evictions, lead, partition_of, run, scenario, set, set_rule, start};
+use super::{PARTITION, change, evictions, lead, partition_of, run, scenario, set, set_rule};
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
 use crate::faults::hosts::stop_daemon;
+use crate::lab;
 use crate::lab::{keep_links, split, submit_order};
 use crate::redis::connection::{Command, command};
 use crate::scenario::{MILLIS, SECONDS, Scenario};
@@ -36,7 +37,7 @@ impl Cache {
             .redis
             .iter_mut()
             .for_each(|gateways| gateways.timeout = haystack_resp::Config::default().timeout);
-        let mut sim = start(seed, scenario, mutations)?;
+        let mut sim = lab::start(seed, scenario, mutations)?;
         change(&mut sim, &Change::MemoryLimit(Some(LIMIT)))?;
         set_rule(&mut sim, "0", true)?;
         Ok(Self { sim, hot: "{a}hot".to_owned(), cold: "{b}page".to_owned(), written: 0 })

@@ -2,10 +2,6 @@
 
 use std::cell::Cell;
 
-use haystack_client::core::AdminTarget;
-use haystack_wire::level::Level;
-use haystack_wire::message::maintenance::Maintenance;
-
 use super::*;
 use crate::scenario::{MILLIS, SECONDS};
 
@@ -102,36 +98,4 @@ fn an_uncertain_flush_is_settled_before_the_next_write_of_its_connection() {
     store.until("a write", || ask(redis, &format!("MSET {}", each(20, "key# new"))) == "+OK");
     store.pass(5 * SECONDS);
     check(redis, "DBSIZE", ":20");
-}
-
-#[test]
-fn a_flush_works_at_every_step_of_an_upgrade() {
-    let store = Settings { is_durable: true, has_old_daemon: true, ..Settings::default() }.start();
-    let redis = &mut store.raw(0);
-    let mut flush = || {
-        load(redis, "MSET", "key# old", 20);
-        check(redis, "FLUSHALL; DBSIZE", ":0");
-        keys_flushed_at_once(&store)
-    };
-    assert_eq!(flush(), 0);
-    // A gateway can learn of the level before the leaders.
-    store.with_gateway(0, |driver| driver.settings.assumed_level = Some(Level::LATEST));
-    assert_eq!(flush(), 0);
-    store.with_cluster(|sim| {
-        std::mem::take(&mut sim.world.scenario.previous_release)
-            .into_iter()
-            .for_each(|at| sim.world.restart(at))
-    });
-    assert_eq!(flush(), 0);
-    store.until("the new level", || {
-        store.with_cluster(|sim| {
-            let raise = Maintenance::RaiseLevel { level: Level::LATEST.number() };
-            crate::lab::administer(sim, |core, now, due| {
-                core.submit_maintenance(now, AdminTarget::Any, raise, due)
-            })
-            .unwrap();
-            sim.world.nodes().all(|(_, node)| node.mode().level == Level::LATEST)
-        })
-    });
-    assert_eq!(flush(), 20);
 }

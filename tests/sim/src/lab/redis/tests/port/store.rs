@@ -57,8 +57,6 @@ pub(super) struct Settings {
     pub(super) memory_limit: Option<u64>,
     pub(super) value_limit: usize,
     pub(super) withdraws: bool,
-    /// Whether the last daemon lacks the latest feature level.
-    pub(super) has_old_daemon: bool,
 }
 
 impl Default for Settings {
@@ -76,7 +74,6 @@ impl Default for Settings {
             memory_limit: None,
             value_limit: DEFAULT_VALUE_LIMIT,
             withdraws: true,
-            has_old_daemon: false,
         }
     }
 }
@@ -109,7 +106,6 @@ impl Settings {
             // Small segments only save the time to allocate them.
             storage.limits = StorageLimits { segment: 1 << 20, batch: 256 << 10, ..StorageLimits::default() };
         }
-        scenario.previous_release.extend(self.has_old_daemon.then_some(self.daemons - 1));
         scenario.sealed = self.is_durable;
         scenario.addressing = Addressing::Loopback;
         scenario.network.mtu = usize::MAX;
@@ -181,12 +177,7 @@ impl Store {
 
     fn await_service(&self) {
         let is_ready = |world: &World| {
-            let level = if world.scenario.previous_release.is_empty() {
-                Level::LATEST
-            } else {
-                Level::LATEST.previous()
-            };
-            is_serving(world) && world.record.references.directory().mode().level == level
+            is_serving(world) && world.record.references.directory().mode().level == Level::LATEST
         };
         self.until("the cluster to serve", || {
             (0..self.daemons).all(|daemon| self.serves(daemon)) && self.inspect(is_ready)

@@ -1,21 +1,18 @@
-//! A gateway that has not learned of feature level 4 must not take a collection for an empty string.
+//! A collection has an empty native value, but a gateway must not take it for an empty string.
 
-use haystack_wire::level::Feature;
-use haystack_wire::message::data::LEVEL_3_OPERATIONS_MAX;
+use haystack_resp::limits::Limits;
 
 use super::*;
 use crate::redis::replies::number;
 
-/// A cluster with the list `t:list` and the empty string `t:empty`, whose gateways assume level 3.
+/// A cluster with the list `t:list` and the empty string `t:empty`.
 fn start(seed: u64) -> Cluster {
     let mut sim = lab::start(seed, scenario(seed, 2, Mutations::none()), Mutations::none()).unwrap();
     assert_eq!(summary(&ask(&mut sim, 0, commands("SET t:empty ; RPUSH t:list a b"))), "2");
-    configure(&mut sim, |gateways| gateways.assumed_level = Some(Feature::Transactions.level()));
     sim
 }
 
 fn assert_list_is_intact(sim: &mut Cluster) {
-    configure(sim, |gateways| gateways.assumed_level = None);
     assert_eq!(summary(&ask(sim, 0, commands("LRANGE t:list 0 -1"))), "'a' 'b'");
 }
 
@@ -56,9 +53,9 @@ fn scan_filters_by_the_real_type() {
     }
 }
 
-/// A transaction that ends with these commands, and has too many keys for level 3 to both test and write each.
+/// A transaction that ends with these commands, and has too many keys for the ordinary lane.
 fn large_transaction(line: &str) -> Vec<Command> {
-    let pairs: String = (0..=LEVEL_3_OPERATIONS_MAX / 2).map(|key| format!(" m{key} v")).collect();
+    let pairs: String = (0..=Limits::SMALL.keys).map(|key| format!(" m{key} v")).collect();
     commands(&format!("MULTI; MSET{pairs}; {line}; EXEC"))
 }
 
