@@ -177,7 +177,7 @@ impl Listeners {
             redelivers: config.redelivery != Redelivery::Off,
             guards_resends: config.guards_resends,
             users: config.users.clone(),
-            bulk: Some(Bulk::new(node.memory.ceiling() as usize, config.script_timeout)),
+            bulk: Bulk::new(node.memory.ceiling() as usize, config.script_timeout),
         };
         let clock = Clock::start();
         let failure = || Failure::system("start the Redis port");
@@ -196,8 +196,7 @@ impl Listeners {
             let rng = Rng::from_seed(random::bytes()?);
             let gateway =
                 Gateway::in_pool(pool.clone(), index, settings.clone(), client.clone(), clock.now(), rng);
-            let mut gateway = gateway.map_err(io::Error::other).map_err(failure())?;
-            gateway.set_level(Level::FIRST);
+            let gateway = gateway.map_err(io::Error::other).map_err(failure())?;
             let listeners = std::mem::take(&mut sockets);
             let (server, waker) =
                 Server::new(gateway, clock, socket, listeners, pool.memory(), &config, log.clone())

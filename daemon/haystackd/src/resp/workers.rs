@@ -152,7 +152,7 @@ impl Workers {
         if gateway.is_bulk_lane() {
             return if was_new { Err(allowance.exceeded()) } else { Ok(Outcomes::new()) };
         }
-        let lend = |needed| self.allowances.lend(needed, gateway.limits().policy().escalates);
+        let lend = |needed| self.allowances.lend(needed);
         let larger = lend(allowance.next());
         // Only a new process can tell that the scripts are at fault, and not what earlier ones have left behind.
         let is_at_fault = was_new && larger.is_none();
@@ -247,7 +247,7 @@ impl Workers {
         let sources = self.slots[at].as_ref().map_or(&none, |worker| &worker.sources).omit_from(&mut batch);
         let admits = |len| {
             if len > allowance.frame_bytes() && !limits.policy().reserves_memory {
-                loan = self.allowances.lend(Allowance::for_frame(len), limits.policy().escalates);
+                loan = self.allowances.lend(Allowance::for_frame(len));
                 allowance = loan.as_ref().map_or(held, |loan| loan.allowance);
             }
             len <= allowance.frame_bytes()

@@ -246,7 +246,7 @@ fn new_gateway(world: &mut World, host: usize, settings: Gateways, mut rng: Rng)
         withdraws: settings.withdraws,
         redelivers: settings.redelivers,
         guards_resends: !settings.is_unguarded,
-        bulk: Some(settings.bulk.unwrap_or_else(default_bulk)),
+        bulk: settings.bulk.unwrap_or_else(default_bulk),
         value_limit: settings.value_limit.unwrap_or(defaults.value_limit),
         ..defaults
     };

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use haystack_kit::{Dice, Ppm};
 use haystack_resp::limits::{Bulk, SCRIPT_TIMEOUT};
-use haystack_wire::level::Level;
 use haystack_wire::link;
 
 use super::operations::{self, Mix, prepare_cluster, use_tiny_parts};
@@ -102,8 +101,6 @@ pub(crate) struct Gateways {
     pub(crate) memory_ceiling: Option<u64>,
     /// If set, this replaces the gateways' default limit on values.
     pub(crate) value_limit: Option<usize>,
-    /// If set, gateways are told this feature level instead of the cluster's.
-    pub(crate) assumed_level: Option<Level>,
 }
 
 impl Gateways {
