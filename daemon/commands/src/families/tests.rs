@@ -29,7 +29,9 @@ fn numbered(template: &str, numbers: impl Iterator<Item = usize>) -> Vec<String>
 /// A server whose keys `h`, `l`, `s` and `z` hold the numbers below `len`.
 fn filled(len: usize) -> Server {
     let mut server = Server::default();
+    server.limits = BULK;
     server.run(&numbered("hset h # #; rpush l #; sadd s #; zadd z # #", 0..len));
+    server.limits = Limits::SMALL;
     server
 }
 
@@ -107,8 +109,8 @@ fn random_batches_with_cuts_and_moves_match_a_plain_model() {
 #[ignore = "tests/run full-size"]
 fn cuts_and_moves_read_and_write_few_rows_and_later_commands_see_them() {
     let mut large = filled(30_000);
-    large.run(&numbered("xadd x #-1 a b", 0..30_000));
     large.limits = BULK;
+    large.run(&numbered("xadd x #-1 a b", 0..30_000));
     let run = |commands: &str| large.clone().run(&numbered(commands, 0..1));
     for (commands, last) in [
         ("ltrim l 10000 19999; lindex l -1", Reply::bulk("19999")),
@@ -276,6 +278,7 @@ fn searches_that_skip_rows_see_the_changes_of_their_batch() {
 fn a_search_passes_many_pushed_elements_within_the_work_limit() {
     let element = |n: u64| format!("{n}{}", "x".repeat(16_000));
     let mut server = Server::default();
+    server.limits = BULK;
     server.run(&(0..200).map(|n| format!("rpush l {}", element(n))).collect::<Vec<_>>());
     for (push, wanted, rank, expected) in [("lpush", 1, 1, 20_001), ("rpush", 198, -1, 198)] {
         let commands =

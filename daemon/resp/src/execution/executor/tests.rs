@@ -86,9 +86,9 @@ fn a_direct_read_of_an_empty_value_continues_in_a_job() {
 #[test]
 fn a_write_probes_queues_runs_in_a_job_and_escalates() {
     let (executor, backend) = &mut start(Limits::SMALL);
-    executor.submit(backend, Unit { owner: ConnectionId(2), ..unit("HSET k a 1") });
+    executor.submit(backend, Unit { owner: ConnectionId(2), ..unit("HSETNX k a 1") });
     backend.health.is_out_of_touch = true;
-    executor.submit(backend, unit("HSET k b 1"));
+    executor.submit(backend, unit("HSETNX k b 1"));
     expect(executor, "Probing");
     executor.handle_probe(backend, (OWNER, 2, 0), absent(1));
     expect(executor, "Queued");
