@@ -96,7 +96,7 @@ impl Limit {
 
 impl LimitError {
     /// Whether the bulk lane has a higher limit than the one that this error reports.
-    pub const fn is_of_lane(&self) -> bool {
+    const fn is_of_lane(&self) -> bool {
         use Limit::{DataSize, Duration, Elements, Keys, ReadRounds, ScriptMemory, ScriptTime};
         !self.is_final
             && matches!(

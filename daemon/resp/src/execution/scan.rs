@@ -483,7 +483,7 @@ impl Walk {
                 );
                 keys.nth(choice % keys.len().max(1)).unwrap_or(Reply::Nil)
             }
-            Goal::Count => Reply::Integer(self.count.max(0)),
+            Goal::Count => Reply::Integer(self.count),
             Goal::Delete => OK,
             Goal::Scan(_) => {
                 self.passed.into_iter().chain([self.cursor]).for_each(|used| cursors.release(used));
