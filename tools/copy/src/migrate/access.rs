@@ -43,7 +43,7 @@ impl Access {
         let address = (asked.socket.clone().map(Address::Unix).or(url.address.take()))
             .unwrap_or_else(|| Address::Tcp(host.to_owned(), asked.port.unwrap_or(DEFAULT_PORT)));
         let has_password = url.options.contains_key("password");
-        let tls = Tls::new(asked, &mut url)?;
+        let tls = Tls::new(asked, &mut url, &address)?;
         let logins = logins(asked, &mut url)?;
         if has_password && !url.options.is_empty() {
             // Their names may be the rest of that password.

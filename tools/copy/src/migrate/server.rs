@@ -132,9 +132,16 @@ impl Endpoint {
                 Exit::Refused,
                 format!("{text}. Pass a client certificate that it trusts, with --cert and --key"),
             ),
+            None if text.contains("not valid for name") => (
+                Exit::Refused,
+                format!(
+                    "{text}. Check the address. If this is the right server, connect by a name in its certificate, or pass \
+                     that name as --sni. The nodes of a Redis Cluster must share that name, or announce their own"
+                ),
+            ),
             None if text.contains("certificate") => (
                 Exit::Refused,
-                format!("{text}. Pass its authority or its self-signed certificate as --cacert, or its name as --sni"),
+                format!("{text}. Pass its authority or its self-signed certificate as --cacert"),
             ),
             None if self.access.tls.is_some() => (
                 Exit::Unreachable,

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, DnsName, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection};
 
 use super::Redis;
-use super::url::Url;
+use super::url::{Address, Url};
 use crate::failure::Failure;
 use verifier::{Check, Verifier};
 
@@ -23,8 +23,8 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// Takes the TLS options from `url`. Returns `None` if nothing asks for TLS.
-    pub(super) fn new(asked: &Redis, url: &mut Url) -> Result<Option<Self>, Failure> {
+    /// Takes the TLS options from `url`, for the server at `address`. Returns `None` if nothing asks for TLS.
+    pub(super) fn new(asked: &Redis, url: &mut Url, address: &Address) -> Result<Option<Self>, Failure> {
         let mut path = |flag: &Option<PathBuf>, name| flag.clone().or(url.take_path(name));
         let file = path(&asked.cacert, "ssl_ca_certs");
         let dir = path(&asked.cacertdir, "ssl_ca_path");
@@ -42,7 +42,6 @@ impl Tls {
             Some("none" | "0") => Check::Nothing,
             None | Some("optional" | "required" | "1" | "2") => match checks_name {
                 Some(false) => Check::Issuer,
-                None if is_private => Check::IssuerAndWarn,
                 _ => Check::IssuerAndName,
             },
             Some(_) => return Err(Failure::usage("invalid ssl_cert_reqs in the URL: use required or none")),
@@ -65,7 +64,11 @@ impl Tls {
         }
         #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but the links use it already")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = Verifier::new(trusted, check, provider.signature_verification_algorithms);
+        let service = match (address, &asked.sni) {
+            (Address::Tcp(host, _), None) => DnsName::try_from(host.clone()).ok(),
+            _ => None,
+        };
+        let verifier = Verifier::new(trusted, check, service, provider.signature_verification_algorithms);
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| Failure::usage(format!("cannot set up TLS: {error}")))?

@@ -101,7 +101,7 @@ pub(crate) struct Redis {
     /// Use TLS; the next six options imply it
     #[structopt(long)]
     pub(crate) tls: bool,
-    /// Trust the certificates in this PEM file, for any host name [default: the system's, or $SSL_CERT_FILE]
+    /// Trust the certificates in this PEM file [default: the system's, or $SSL_CERT_FILE]
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) cacert: Option<PathBuf>,
     /// Like --cacert, for all files in a directory

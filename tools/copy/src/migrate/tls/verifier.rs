@@ -3,7 +3,6 @@
 //! webpki decides, except for three kinds that it refuses, but that OpenSSL makes by default and Redis clients accept: a
 //! self-signed authority that is its own server, X.509 version 1, and a host that appears only as the common name.
 
-use std::sync::Once;
 use std::time::Duration;
 
 use haystack_input::certificate::Fields;
@@ -14,13 +13,11 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{
-    CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
+    CertificateDer, DnsName, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
 };
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use webpki::{EndEntityCert, RawPublicKeyEntity};
-
-use crate::context::say;
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
@@ -28,8 +25,6 @@ const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 pub(super) enum Check {
     Nothing,
     Issuer,
-    /// Another host name gives a warning. `valkey-cli` never checks the name.
-    IssuerAndWarn,
     IssuerAndName,
 }
 
@@ -38,19 +33,22 @@ pub(super) struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
     check: Check,
+    /// The host name that the user gave. The nodes of a Redis Cluster often announce IP addresses, and share a certificate
+    /// with only this name.
+    service: Option<DnsName<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
-    warning: Once,
 }
 
 impl Verifier {
     pub(super) fn new(
         trusted: Vec<CertificateDer<'static>>,
         check: Check,
+        service: Option<DnsName<'static>>,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
-        Self { trusted, roots, check, algorithms, warning: Once::new() }
+        Self { trusted, roots, check, service, algorithms }
     }
 
     fn check_issuer(
@@ -90,15 +88,39 @@ impl Verifier {
 }
 
 fn check_name(der: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
-    let has_names = EndEntityCert::try_from(der).is_ok_and(|own| own.valid_dns_names().next().is_some());
-    let common = Certificate::parse(der)?.common_name().filter(|_| !has_names);
-    if common.is_some_and(|common| common.eq_ignore_ascii_case(name.to_str().as_bytes())) {
+    let presented = match ParsedCertificate::try_from(der).map(|parsed| verify_server_name(&parsed, name)) {
+        Ok(Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+            presented, ..
+        }))) => presented,
+        Ok(verdict) => return verdict,
+        // Version 1 has no alternative names.
+        Err(_) => Vec::new(),
+    };
+    // The common name counts only in the absence of alternative names that could have matched (RFC 6125, section 6.4.4).
+    let has_alternatives = match name {
+        ServerName::DnsName(_) => {
+            EndEntityCert::try_from(der).is_ok_and(|own| own.valid_dns_names().next().is_some())
+        }
+        _ => !presented.is_empty(),
+    };
+    let common =
+        Certificate::parse(der)?.common_name().filter(|_| !has_alternatives).map(String::from_utf8_lossy);
+    if common.as_ref().is_some_and(|common| covers(common, name)) {
         return Ok(());
     }
-    verify_server_name(
-        &ParsedCertificate::try_from(der).map_err(|_| CertificateError::NotValidForName)?,
-        name,
-    )
+    let presented =
+        presented.into_iter().chain(common.map(|common| format!("CommonName({common:?})"))).collect();
+    Err(CertificateError::NotValidForNameContext { expected: name.to_owned(), presented }.into())
+}
+
+/// Whether a common name is `name`, or a wildcard for its first label.
+fn covers(common: &str, name: &ServerName<'_>) -> bool {
+    match (common.strip_prefix("*."), name) {
+        (Some(domain), ServerName::DnsName(name)) => {
+            name.as_ref().split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain))
+        }
+        _ => common.eq_ignore_ascii_case(&name.to_str()),
+    }
 }
 
 impl ServerCertVerifier for Verifier {
@@ -113,15 +135,10 @@ impl ServerCertVerifier for Verifier {
         if self.check != Check::Nothing {
             self.check_issuer(der, intermediates, now)?;
         }
-        match (self.check, check_name(der, name)) {
-            (Check::IssuerAndName, Err(error)) => return Err(error),
-            (Check::IssuerAndWarn, Err(_)) => self.warning.call_once(|| {
-                let name = name.to_str();
-                say(&format!(
-                    "warning: the server's certificate has a trusted issuer, but is not for {name}"
-                ));
-            }),
-            _ => {}
+        let is_of_service =
+            |service: &DnsName<'_>| check_name(der, &ServerName::DnsName(service.borrow())).is_ok();
+        if self.check == Check::IssuerAndName && !self.service.as_ref().is_some_and(is_of_service) {
+            check_name(der, name)?;
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -39,7 +39,8 @@ fn tls_sockets_and_passwords_work_as_in_valkey_cli_and_redis_py() {
     check(&format!("{url}?ssl_ca_certs=ca.crt --sni localhost"), 0, verified);
     check(&format!("{url}?ssl_ca_certs=ca.crt&ssl_check_hostname=False"), 0, verified);
     check(&format!("{url}?ssl_cert_reqs=CERT_NONE"), 0, verified);
-    check(&format!("-h {host} -p {port} --tls --cacertdir trusted"), 0, "is not for");
+    check(&format!("-h {host} -p {port} --tls --cacertdir trusted"), 3, "not valid for name");
+    check(&format!("-h {host} -p {port} --tls --cacertdir trusted --sni localhost"), 0, verified);
 
     redis.run(&format!("{} tls-auth-clients yes", serve("leaf")));
     for protocol in ["TLSv1.2", "TLSv1.3"] {
@@ -66,4 +67,78 @@ fn tls_sockets_and_passwords_work_as_in_valkey_cli_and_redis_py() {
     ] {
         check(&rest, 0, verified);
     }
+}
+
+/// Makes an authority, and certificates from it. `address` gets the IP address in `$0`.
+const HOST_CERTIFICATES: &str = r#"new='openssl req -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256'
+    $new -x509 -subj /CN=ca -keyout ca.key -out ca.crt
+    issue() {
+        name=$1; shift
+        $new -keyout $name.key "$@" | openssl x509 -req -copy_extensions copy -CA ca.crt -CAkey ca.key -out $name.crt
+    }
+    issue address -subj /CN=redis -addext subjectAltName=IP:$0
+    issue service -subj /CN=redis -addext subjectAltName=DNS:localhost
+    issue other -subj /CN=$0 -addext subjectAltName=IP:192.0.2.1
+    issue wildcard -subj '/CN=*.example.org'"#;
+
+/// A Redis with a TLS port on `localhost`, and that port.
+fn tls_redis(flags: &[&str]) -> (Redis, u16) {
+    let mut redis = Redis::start(flags);
+    let certificates = ["-ec", HOST_CERTIFICATES, "127.0.0.1"];
+    checked(&Command::new("sh").args(certificates).current_dir(redis.dir.path()).output().unwrap(), 0);
+    let port = ports::address().rsplit_once(':').unwrap().1.parse().unwrap();
+    present(&mut redis, "other");
+    redis.run(&format!("CONFIG SET tls-ca-cert-file ca.crt tls-auth-clients no tls-port {port}"));
+    (redis, port)
+}
+
+fn present(redis: &mut Redis, name: &str) {
+    redis.run(&format!("CONFIG SET tls-cert-file {name}.crt tls-key-file {name}.key"));
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server and openssl"]
+fn a_server_with_the_certificate_of_another_host_gets_neither_password_nor_data() {
+    let cluster = cluster();
+    cluster.order(&["put", "session", "alice"]);
+    let (mut redis, port) = tls_redis(&[]);
+    let dir = redis.dir.path().to_owned();
+    let run = |line: &str, status| {
+        let line = format!("{line} rediss://:secret@127.0.0.1:{port} --cacert ca.crt");
+        checked(&command(&cluster, &line).current_dir(&dir).output().unwrap(), status).1
+    };
+    for certificate in ["other", "service", "wildcard"] {
+        present(&mut redis, certificate);
+        for verb in ["export", "import", "import --follow"] {
+            let said = run(verb, 3);
+            assert!(said.contains("not valid for name \"127.0.0.1\"") && said.contains("--sni"), "{said}");
+        }
+    }
+    run("export --sni a.b.example.org", 3);
+    let calls: String = redis::cmd("INFO").arg("commandstats").query(&mut redis.connection).unwrap();
+    assert!(!calls.contains("cmdstat_auth") && !calls.contains("cmdstat_set"), "{calls}");
+
+    run("export --sni redis.example.org", 0);
+    present(&mut redis, "address");
+    run("export", 0);
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server and openssl"]
+fn an_announced_node_must_have_its_own_name_or_the_given_host_name() {
+    let cluster = cluster();
+    let (mut redis, port) = tls_redis(&["--cluster-enabled", "yes", "--cluster-port", "0"]);
+    let dir = redis.dir.path().to_owned();
+    redis.run("CONFIG SET tls-cluster yes cluster-announce-ip 127.0.0.1; CLUSTER ADDSLOTSRANGE 0 16383");
+    let run = |host: &str, status| {
+        let line = format!("import rediss://{host}:{port} --cacert ca.crt");
+        checked(&command(&cluster, &line).current_dir(&dir).output().unwrap(), status).1
+    };
+    present(&mut redis, "service");
+    run("localhost", 0);
+
+    present(&mut redis, "address");
+    redis.run("CONFIG SET cluster-announce-hostname localhost cluster-preferred-endpoint-type hostname");
+    let said = run("127.0.0.1", 3);
+    assert!(said.contains("not valid for name \"localhost\""), "{said}");
 }
