@@ -266,7 +266,8 @@ impl Cluster {
         self.shared.is_informed = false;
         mutate!(self.config, ServesUninformed => self.shared.is_informed = true);
         let version = self.shared.shared.version;
-        if version == 0 {
+        let is_fork = self.inventories.contains_key(&self.me());
+        if version == 0 && !is_fork {
             return;
         }
         // The cluster's ID keeps the order across a restart. A node that joins later may have the only copy of a
@@ -282,8 +283,10 @@ impl Cluster {
         let mut inherited = SharedConfig::clone(&self.shared.shared);
         inherited.extension.cluster = inherited.extension.cluster.and(Some(cluster));
         // A node in memory mode cannot be a copy of one that still runs.
-        if self.shared.me.is_durable() {
+        if is_fork || self.shared.me.is_durable() && inherited.has_run_backups() {
             inherited.isolate_backups();
+            // The original may have had no configuration yet, and version 0 is never shared.
+            inherited.version = version.max(1);
         }
         // The backups of the old cluster say nothing about the new one's data.
         inherited.backups = Backups::default();
