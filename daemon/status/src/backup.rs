@@ -10,7 +10,7 @@ use std::time::Duration;
 use haystack_input::units::format_millis;
 use haystack_wire::history::CLOCK_COUNTER;
 use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_EVERY, HostReport, Ledger, Record};
-use haystack_wire::message::shared::{BackupVerdict, InheritedCopy, Summary};
+use haystack_wire::message::shared::{BackupVerdict, is_isolated};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -25,7 +25,7 @@ pub const END_ISOLATION: &str =
 const NAMES_MAX: usize = 5;
 
 struct State<'a> {
-    verdict: BackupVerdict,
+    verdict: &'a BackupVerdict,
     ledger: &'a Ledger,
     settings: &'a [(String, u64)],
     /// The daemon's clock, in milliseconds since 1970.
@@ -33,17 +33,11 @@ struct State<'a> {
 }
 
 impl<'a> State<'a> {
-    /// `None` if the daemon's release has no scheduled backups.
+    /// `None` if the daemon has sent no details.
     fn of(view: &'a View) -> Option<Self> {
         let details = view.base_details();
-        let Summary { backup_good_ms, backup_overdue_ms, .. } = Summary::from_status(&view.base)?;
-        let counted = BackupVerdict {
-            good_ms: backup_good_ms,
-            overdue_ms: backup_overdue_ms,
-            ..BackupVerdict::default()
-        };
         Some(Self {
-            verdict: details.backups.clone().unwrap_or(counted),
+            verdict: details.backups.as_ref()?,
             ledger: &details.ledger,
             settings: details.settings.as_deref().unwrap_or_default(),
             now: counter(&view.base, CLOCK_COUNTER)?,
@@ -73,23 +67,14 @@ impl<'a> State<'a> {
         self.good().map(|record| Omission::from_path(Path::new(&record.path)))
     }
 
-    /// Warns only where isolation has an effect, since a restored cluster may have storage of its own.
+    /// Warns only if the cluster takes scheduled backups.
     fn isolation(&self) -> Option<String> {
-        let inherited = InheritedCopy::in_effect(self.settings)?;
-        let newest = self.ledger.records.first();
-        let has_copy = self.takers().any(|host| host.has_copy);
-        let skips_copy = match inherited {
-            InheritedCopy::NONE => false,
-            InheritedCopy::ANY => has_copy,
-            _ => (has_copy || self.ledger.hosts.is_empty()) && newest.is_none_or(|record| !record.is_copied),
-        };
-        let effect = if skips_copy {
-            "do not run the original cluster's `copy`".to_owned()
-        } else {
-            let dir = Path::new(&newest?.path).parent().filter(|dir| dir.ends_with(ISOLATED_DIR))?;
-            format!("go to {}, apart from those of the original cluster", printable(&dir.to_string_lossy()))
-        };
-        Some(format!("in case this cluster is a rehearsal, its backups {effect}. {END_ISOLATION}"))
+        (is_isolated(self.settings) && self.verdict.schedule.is_some()).then(|| {
+            format!(
+                "in case this cluster is a rehearsal, its backups go to the subdirectory {ISOLATED_DIR}, and are not copied. \
+                 {END_ISOLATION}"
+            )
+        })
     }
 
     /// The latest failure, unless a good backup has followed.
@@ -220,6 +205,11 @@ pub(crate) fn line(view: &View) -> Option<String> {
     Some(format!("last good backup: {age}{place}{omission}{outlook}"))
 }
 
+/// An overdue backup degrades the cluster. It is no reason to delay a restart, which may be the remedy.
+pub(crate) fn problem(view: &View) -> Option<String> {
+    State::of(view)?.overdue()
+}
+
 pub(crate) fn warnings(view: &View) -> Vec<String> {
     let Some(state) = State::of(view) else { return Vec::new() };
     let unusable = state.ledger.hosts.iter().filter(|host| !host.problem.is_empty()).take(NAMES_MAX);
@@ -231,7 +221,6 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
         && state.ledger.failure.as_ref().is_some_and(|it| !is_listed(&it.message));
     let warnings = [
         state.isolation(),
-        state.overdue(),
         state.failure().filter(|_| has_failed),
         state.missing_copies(),
         state.other_schedules(),

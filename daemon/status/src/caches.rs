@@ -141,17 +141,17 @@ mod tests {
     use haystack_wire::message::memory::MemoryUsage;
 
     use super::*;
-    use crate::fixtures::{node, status_of, view_of};
+    use crate::fixtures::{self, status_of, view_of};
     use crate::health::{Health, judge};
     use crate::show::warnings;
     use crate::tests::text_of;
 
     fn view_with(evictable_bytes: u64) -> View {
-        let mut status = status_of(1);
-        status.counters.extend(MemoryUsage { used: 99 << 20, limit: 100 << 20 }.to_counters(node(1)));
-        let mut view = view_of([status]);
+        let mut view = view_of([status_of(1)]);
+        let own = fixtures::about(&mut view, 1);
+        own.memory = Some(MemoryUsage { used: 99 << 20, limit: 100 << 20 });
+        own.evictable_bytes = evictable_bytes;
         let details = view.details.get_mut(&view.base.node).unwrap();
-        details.nodes.get_mut(&node(1)).unwrap().evictable_bytes = evictable_bytes;
         let rule = RuleUsage { rule: "1:a\nb".parse().unwrap(), keys: 7, bytes: evictable_bytes };
         let databases = vec![0, 99 << 20];
         details.caches =

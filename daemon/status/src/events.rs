@@ -54,7 +54,7 @@ pub fn text(
 /// An action as a line. It has the number of the event before it.
 pub fn action_text(record: &ActionRecord, time: &str) -> String {
     let Action { actor, addr, description } = &record.action;
-    // Earlier releases pass some such characters on.
+    // A description may quote a client, so it must not control the terminal.
     let description = printable(description);
     format!(
         "{time} {:>6} {ACTION:<11} {description}, by {actor} from {addr} on {}",

@@ -245,20 +245,23 @@ fn describe(view: &View, Finding { concern, amount }: Finding) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{node, status_of, view_of, without};
+    use crate::fixtures::{self, node, status_of, view_of, without};
     use crate::health::{Health, judge};
     use crate::tests::text_of;
 
     #[test]
     fn every_finding_follows_the_verdict_and_names_its_host() {
         for &concern in Concern::ALL {
-            let mut status = status_of(1);
-            status.counters.push(Finding { concern, amount: 600 }.to_counter(node(3)));
-            let view = view_of([status.clone()]);
+            let with_finding = |status| {
+                let mut view = view_of([status]);
+                fixtures::about(&mut view, 3).findings.push(Finding { concern, amount: 600 });
+                view
+            };
+            let view = with_finding(status_of(1));
             assert_eq!(judge(&view).health == Health::Ok, is_warning(concern));
             let text = text_of(&view);
             assert!(text.lines().nth(1).unwrap().contains(" n3 (127.0.0.3:7400) "), "{text}");
-            let stopped = view_of([without(status, 3)]);
+            let stopped = with_finding(without(status_of(1), 3));
             assert!(problems(&stopped).is_empty() && warnings(&stopped).is_empty());
         }
     }

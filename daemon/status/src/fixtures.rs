@@ -7,6 +7,7 @@ use haystack_wire::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LogIndex,
 use haystack_wire::message::admin::{
     GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
 };
+use haystack_wire::message::details::NodeDetails;
 use haystack_wire::message::directory::{NodeState, Partition, Standing};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Plan, PlanId, PlanStatus, Plans, Purpose};
@@ -161,6 +162,11 @@ pub(crate) fn founding() -> Status {
 pub(crate) fn view_of(answers: impl IntoIterator<Item = Status>) -> View {
     let answers = answers.into_iter().map(|status| (format!("{}:7400", status.name), status)).collect();
     View::of(Survey { answers, ..Survey::default() }).unwrap()
+}
+
+/// What the daemon that sent the base of `view` knows about a node.
+pub(crate) fn about(view: &mut View, number: u8) -> &mut NodeDetails {
+    view.details.entry(view.base.node).or_default().nodes.entry(node(number)).or_default()
 }
 
 pub(crate) fn words(text: &str) -> Vec<Vec<&str>> {

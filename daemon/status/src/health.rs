@@ -18,7 +18,7 @@ use crate::roster::{Row, rows};
 use crate::service::{Service, Voters, spare_replicas};
 use crate::text::count;
 use crate::view::{View, awaits_restore, founding, group_name, is_fenced, is_restoring, no_cluster, who};
-use crate::{findings, memory, storage};
+use crate::{backup, findings, memory, storage};
 
 /// The maximum number of ranges of partition numbers that a message lists. A longer list is abbreviated.
 const RUNS_MAX: usize = 6;
@@ -75,9 +75,10 @@ pub fn judge(view: &View) -> Report {
     problems.extend(to_settle(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(memory::problems(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(storage::problems(view, |_| true).map(|problem| (Health::Degraded, problem)));
+    problems.extend(backup::problem(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(why_closed(view).map(|problem| (Health::Unavailable, problem)));
     problems.extend(level::obstacle(view).map(|problem| (Health::Unavailable, problem)));
-    if awaits_restore(&view.base) && is_restoring(view) != Some(true) {
+    if awaits_restore(&view.base) && !is_restoring(view) {
         // This does not keep the cluster from being ready, since the restore itself waits for that.
         problems.push((Health::Unavailable, AWAITS_RESTORE.to_owned()));
     }
@@ -146,7 +147,7 @@ fn why_closed(view: &View) -> Option<String> {
     if is_fenced(view) {
         return Some("this cluster is fenced, because an older one has the same name".to_owned());
     }
-    (is_restoring(view) == Some(true)).then(|| storage::RESTORING.to_owned())
+    is_restoring(view).then(|| storage::RESTORING.to_owned())
 }
 
 /// Whether readiness must wait for more replicas of a group: either a replica is missing and a spare node could host

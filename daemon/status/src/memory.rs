@@ -26,7 +26,7 @@ fn describe_footprint(footprint: Footprint) -> String {
     describe(MemoryUsage { used: footprint.resident, limit: footprint.ceiling })
 }
 
-/// A node's memory usage. `None` if the node did not report, or if it or the answering daemon runs an older release.
+/// A node's memory usage. `None` if the node did not report.
 fn usage(view: &View, node: Option<NodeId>) -> Option<MemoryUsage> {
     view.about(node, |it| it.memory)
 }
@@ -138,21 +138,20 @@ pub(crate) fn json(view: &View, node: &NodeStatus) -> Option<MemoryJson> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{node, status_of, view_of};
+    use crate::fixtures::{self, status_of, view_of};
     use crate::health::{Health, judge};
     use crate::tests::text_of;
 
     #[test]
-    fn a_node_near_its_ceiling_degrades_the_cluster_and_an_older_one_has_no_figures() {
-        let mut status = status_of(1);
+    fn a_node_near_its_ceiling_degrades_the_cluster_and_an_unmeasured_one_has_no_figures() {
+        let mut view = view_of([status_of(1)]);
         for number in 1..=3 {
-            status.counters.extend(MemoryUsage { used: 1, limit: 100 << 20 }.to_counters(node(number)));
+            fixtures::about(&mut view, number).memory = Some(MemoryUsage { used: 1, limit: 100 << 20 });
         }
         for (number, is_near_ceiling) in [(1, false), (2, true)] {
             let footprint = Footprint { resident: 250 << 20, ceiling: 256 << 20, is_near_ceiling };
-            status.counters.extend(footprint.to_counters(node(number)));
+            fixtures::about(&mut view, number).footprint = Some(footprint);
         }
-        let view = view_of([status]);
         let verdict = judge(&view);
         assert_eq!(verdict.health, Health::Degraded);
         let [problem] = &verdict.problems[..] else { panic!("{:?}", verdict.problems) };

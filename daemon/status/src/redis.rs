@@ -12,7 +12,7 @@ use crate::text::{self, Column};
 use crate::units::{about_micros, about_rate, per_second};
 use crate::view::View;
 
-/// The recent load on a node's Redis port. `None` without one, or if it or the answering daemon runs an older release.
+/// The recent load on a node's Redis port. `None` without one, or if the node did not report.
 fn load(view: &View, node: &NodeStatus) -> Option<RedisLoad> {
     view.about(node.node, |it| it.redis_load)
 }

@@ -91,7 +91,7 @@ impl Voters {
         }
     }
 
-    /// The replicas that must answer because of `min_replicas_for_writes`, which earlier releases do not report.
+    /// The replicas that must answer because of `min_replicas_for_writes`.
     pub(crate) fn writers_needed(&self, view: &View) -> usize {
         let least =
             counter(&view.base, Settings::MIN_REPLICAS_COUNTER).filter(|_| self.group != GroupId::DIRECTORY);

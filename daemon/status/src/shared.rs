@@ -53,7 +53,6 @@ pub(crate) struct SharedJson {
     memory_limit: Option<u64>,
 }
 
-/// Null if the daemon's release has no shared configuration.
 pub(crate) fn json(view: &View) -> Option<SharedJson> {
     Summary::from_status(&view.base).map(|summary| SharedJson {
         users: summary.users,

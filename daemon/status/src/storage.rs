@@ -151,7 +151,7 @@ pub(crate) fn awaits_restore(view: &View, group: &GroupStatus) -> bool {
     let is_healthy = |node| {
         view.row(node).is_some_and(|row| row.up) && view.condition(Some(node)).as_ref().is_none_or(can_vote)
     };
-    is_restoring(view) == Some(true)
+    is_restoring(view)
         && group.group != GroupId::DIRECTORY
         && group.replicas.iter().all(|replica| is_healthy(replica.node))
 }

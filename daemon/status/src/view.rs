@@ -21,15 +21,14 @@ pub struct Survey {
     pub answers: Vec<(String, Status)>,
     /// The addresses that did not answer, with their errors.
     pub silent: Vec<(String, Error)>,
-    /// The details that came with each daemon's status. Where they are missing, its counters stand in.
+    /// The details that came with each daemon's status.
     pub details: BTreeMap<NodeId, Details>,
 }
 
 impl Survey {
-    /// Adds a daemon's answer, and returns its details. A daemon of an earlier release sends none.
+    /// Adds a daemon's answer, and returns its details. They are missing if the link has closed since.
     pub fn add(&mut self, address: String, status: Status, details: Option<Details>) -> &Details {
-        let details = details.unwrap_or_else(|| Details::from_counters(&status));
-        let entry = self.details.entry(status.node).insert_entry(details);
+        let entry = self.details.entry(status.node).insert_entry(details.unwrap_or_default());
         self.answers.push((address, status));
         entry.into_mut()
     }
@@ -76,7 +75,7 @@ impl View {
     pub fn of(survey: Survey) -> Result<Self, Error> {
         let Survey { answers, silent, mut details } = survey;
         for (_, status) in &answers {
-            details.entry(status.node).or_insert_with(|| Details::from_counters(status));
+            details.entry(status.node).or_default();
         }
         let Some((_, base)) =
             answers.iter().max_by_key(|(_, status)| (completeness(status), Reverse(status.node)))
@@ -143,7 +142,7 @@ impl View {
                 .any(|other| other.name == row.name && other.state.is_some() && matters(other))
     }
 
-    /// A node's condition. `None` if it did not report, or if the answering daemons run the first release.
+    /// A node's condition. `None` if it did not report.
     pub fn condition(&self, node: Option<NodeId>) -> Option<Condition> {
         self.about(node, |it| it.condition)
     }
@@ -228,12 +227,12 @@ impl View {
         self.base.standing == Standing::Member
             && !self.groups.is_empty()
             && !is_fenced(self)
-            && is_restoring(self) != Some(true)
+            && !is_restoring(self)
             && self.groups.iter().all(|group| group.leader.is_some())
     }
 }
 
-/// The value of a daemon's counter, or `None` if the daemon does not report it, as with an older release.
+/// The value of a daemon's counter, or `None` if the daemon does not report it.
 pub fn counter(status: &Status, wanted: &str) -> Option<u64> {
     status.counters.iter().find(|(name, _)| name == wanted).map(|(_, count)| *count)
 }
@@ -293,9 +292,9 @@ pub(crate) fn no_cluster(view: &View) -> Option<&'static str> {
     }
 }
 
-/// Whether a restore is unfinished. `None` if the answering daemon runs the first release.
-pub fn is_restoring(view: &View) -> Option<bool> {
-    counter(&view.base, "cluster.restoring").map(|restoring| restoring > 0)
+/// Whether a restore is unfinished.
+pub fn is_restoring(view: &View) -> bool {
+    counter(&view.base, "cluster.restoring") == Some(1)
 }
 
 /// Whether the cluster was set up for a restore that has not completed.

@@ -16,6 +16,8 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Boot, DEFAULT_CLUSTER_NAME, LinkEnd, NetworkId, NodeId};
 use haystack_wire::keys::{KeyRing, Role};
 use haystack_wire::link::{Endpoint, EndpointConfig, Features, Limits, LinkEvent, LinkId};
+use haystack_wire::message::admin::AdminReply;
+use haystack_wire::message::details::Details;
 use haystack_wire::message::{ClientMessage, ServerMessage};
 use haystack_wire::rng::Rng;
 use haystack_wire::{Instant, batch};
@@ -66,6 +68,11 @@ impl Server {
 pub trait Script: Send + 'static {
     /// The answer of daemon `node`, or `None` to stay silent.
     fn answer(&mut self, node: NodeId, message: ClientMessage) -> Option<ServerMessage>;
+
+    /// The details that precede each status of daemon `node`.
+    fn details(&self, _node: NodeId) -> Details {
+        Details::default()
+    }
 }
 
 /// A server on a real socket. Its thread stops when this is dropped.
@@ -118,9 +125,14 @@ fn serve(socket: &UdpSocket, config: EndpointConfig, script: &Mutex<impl Script>
         }
         server.endpoint.handle_timeout(now());
         for (link, message) in server.receive() {
-            if let Some(answer) = script.lock().unwrap().answer(node, message) {
-                server.endpoint.send_batched(link, &answer).unwrap();
+            let mut script = script.lock().unwrap();
+            let Some(answer) = script.answer(node, message) else { continue };
+            if let ServerMessage::Admin { reply: AdminReply::Status(_), .. } = answer {
+                let details = ServerMessage::Details(Box::new(script.details(node)));
+                server.endpoint.send_batched(link, &details).unwrap();
             }
+            drop(script);
+            server.endpoint.send_batched(link, &answer).unwrap();
         }
         while let Some(transmit) = server.endpoint.poll_transmit(now(), &mut out) {
             socket.send_to(&out, transmit.to).unwrap();

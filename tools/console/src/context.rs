@@ -14,9 +14,10 @@ use serde::Serialize;
 use crate::failure::{Exit, Failure, RequestDetails};
 use crate::output;
 use crate::output::{quoted, shell_word};
+use crate::release::Requirement;
 
 /// The wait for a status before another daemon is tried: twice the 400 ms that a daemon waits for its peers.
-const STATUS_RETRY: Duration = Duration::from_millis(800);
+pub(crate) const STATUS_RETRY: Duration = Duration::from_millis(800);
 /// How long an error message waits for the status that explains a refusal.
 const GLANCE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -41,6 +42,8 @@ pub struct Context {
     pub key_file: Option<PathBuf>,
     /// Local socket errors, which explain an unreachable cluster.
     pub send_errors: SendErrors,
+    /// What the command needs of the cluster.
+    pub requirement: Requirement,
 }
 
 impl Context {
@@ -83,19 +86,20 @@ impl Context {
             .timeout(self.timeout)
     }
 
-    /// Begins to connect; the first operation waits for an answer.
+    /// Connects, after [checking](Self::check_daemon) a daemon.
     ///
     /// # Errors
-    /// If no name resolves, or a socket cannot be opened.
+    /// If no name resolves, a socket cannot be opened, or the check fails.
     pub fn open(&self) -> Result<Connection, Failure> {
+        self.check_daemon()?;
         Connection::open(self.options(&self.addresses)).map_err(|error| self.failure(&error, false))
     }
 
-    /// Like [`open`](Self::open), with a longer retry timeout, because a daemon polls its peers before it returns a
-    /// status.
+    /// Begins to connect, with a longer retry timeout, because a daemon polls its peers before it returns a status. The
+    /// caller [checks](Requirement::check) that status.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// If no name resolves, or a socket cannot be opened.
     pub fn open_for_status(&self) -> Result<Connection, Failure> {
         let timeouts = Timeouts { retry: STATUS_RETRY, ..Timeouts::default() };
         let options = self.options(&self.addresses).timeouts(timeouts);
@@ -107,6 +111,7 @@ impl Context {
     /// # Errors
     /// As [`open`](Self::open).
     pub fn open_for_restore(&self) -> Result<Connection, Failure> {
+        self.check_daemon()?;
         Connection::open_for_restore(self.options(&self.addresses))
             .map_err(|error| self.failure(&error, false))
     }
@@ -117,6 +122,7 @@ impl Context {
     /// # Errors
     /// As [`open`](Self::open).
     pub fn client(&self) -> Result<BlockingClient, Failure> {
+        self.check_daemon()?;
         BlockingClient::open(self.options(&self.addresses))
             .map_err(|error| self.client_failure(&error, false))
     }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use haystack_client::{Error, Refusal, Ticket, Usage, Wait};
 use haystack_status::{NotBootstrapped, View, why_full, why_not_ready};
-use haystack_wire::level::LevelTooLow;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -77,12 +76,6 @@ pub(crate) struct RequestDetails {
 impl From<NotBootstrapped> for Failure {
     fn from(NotBootstrapped(why): NotBootstrapped) -> Self {
         Self::new(Exit::Unreachable, why)
-    }
-}
-
-impl From<LevelTooLow> for Failure {
-    fn from(too_low: LevelTooLow) -> Self {
-        Self::new(Exit::Refused, format!("refused: {too_low}"))
     }
 }
 

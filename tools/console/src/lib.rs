@@ -15,4 +15,5 @@ pub mod cue;
 pub mod failure;
 pub mod meter;
 pub mod output;
+pub mod release;
 pub mod signals;

@@ -7,28 +7,9 @@ pub(crate) mod spool;
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
-use haystack_client::{BlockingClient, ClientError, Connection, Error, ListOptions, Refusal};
-use haystack_wire::database::{CLAIMS_PREFIX, Database};
+use haystack_client::{BlockingClient, ClientError, Connection, Error, ListOptions};
+use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::internal::claimed_queue;
-use haystack_wire::message::data::Query;
-
-use crate::context::Context;
-use crate::failure::{Exit, Failure};
-
-/// The remedy for a cluster that refuses collections as malformed.
-pub const NEEDS_LEVEL: &str = "collections and databases need feature level 4, and consumer groups level 5. Upgrade \
-                                      all nodes, then run `haystackctl upgrade finalize`";
-
-/// Refuses databases 1 to 15 below feature level 4, where a key with their prefix would prevent raising the level.
-pub fn check_database(database: Database, context: &Context) -> Result<(), Failure> {
-    let Some(slot) = database.slot() else { return Ok(()) };
-    match ask(&mut context.open()?, Request::Query(Query::Census { slot })) {
-        Err(Error::Refused(Refusal::Malformed)) => Err(Failure::new(Exit::Refused, NEEDS_LEVEL)),
-        // A key without the right to read may still write.
-        Ok(_) | Err(Error::Refused(Refusal::Forbidden)) => Ok(()),
-        Err(error) => Err(context.failure(&error, false)),
-    }
-}
 
 /// The stored keys of the queues whose popped elements are kept for redelivery. A queue may occur several times.
 pub(crate) fn claimed_queues(

@@ -8,10 +8,11 @@ use haystack_client::{Entry, Error, ListOptions, SlotRange, Version};
 use haystack_wire::claims::claims_prefix;
 use haystack_wire::database::Database;
 use haystack_wire::internal::{claimed_queue, is_listed};
+use haystack_wire::level::Level;
 use haystack_wire::message::data::{Item, Listed, TypedEntry};
 
 use super::collections::reader::ReadError;
-use super::lines::{self, DumpWriter, Record};
+use super::lines::{self, DumpWriter, Naming, Record};
 use super::walk::{Order, Page, Pages, Walk, slots_of};
 use crate::clock::now;
 use crate::context::{Context, say, warn_of_glob};
@@ -33,18 +34,16 @@ pub fn dump(context: &Context) -> Result<Exit, Failure> {
     // A spinner would be drawn between the records on a terminal.
     let meter = (!io::stdout().is_terminal()).then(Meter::new);
     let mut tally = Tally::default();
-    let ended = write_all(
-        &slots_of(&map),
-        &mut connection,
-        context.json,
-        &mut io::stdout().lock(),
-        &mut tally,
-        |tally| {
-            if let Some(bar) = meter.as_ref().and_then(Meter::bar) {
-                bar.set_message(format!("{} keys from {} partitions", tally.keys, tally.parts));
-            }
-        },
-    );
+    let mut output = Output::new(io::stdout().lock(), context.json);
+    // The operator needs the true names of the keys that `upgrade finalize` objects to.
+    if context.requirement.level().is_some_and(Level::may_hide_keys) {
+        output.writer.naming = Naming::Verbatim;
+    }
+    let ended = write_all(&slots_of(&map), &mut connection, output, &mut tally, |tally| {
+        if let Some(bar) = meter.as_ref().and_then(Meter::bar) {
+            bar.set_message(format!("{} keys from {} partitions", tally.keys, tally.parts));
+        }
+    });
     drop(meter);
     let seconds = (now() - start).as_secs_f64();
     let done = tally.text();
@@ -125,7 +124,7 @@ impl<W: Write> Output<W> {
         pages.expand(page, &mut |record, version: Version| {
             line.clear();
             if self.json {
-                lines::write_json(&record, version, &mut line);
+                lines::write_json(&record, self.writer.naming, version, &mut line);
             } else {
                 self.writer.write(&record, &mut line);
             }
@@ -185,12 +184,10 @@ impl From<io::Error> for Ended {
 fn write_all(
     parts: &[SlotRange],
     pages: &mut impl Pages,
-    json: bool,
-    out: &mut impl Write,
+    mut output: Output<impl Write>,
     tally: &mut Tally,
     mut progress: impl FnMut(&Tally),
 ) -> Result<(), Ended> {
-    let mut output = Output::new(out, json);
     let mut walk = Walk::new(parts, Order::Sequential);
     while let Some((slots, page)) = walk.next(pages).map_err(|(slots, error)| Ended::Cluster(slots, error))? {
         let is_last = !page.more;

@@ -6,7 +6,7 @@ use haystack_wire::slot::SLOTS;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::archive::{Defect, Item, Reader, Summary, Writer};
-use crate::lines::{Found, Lines, Record, parse, write, write_json};
+use crate::lines::{Found, Lines, Naming, Record, parse, write, write_json};
 
 /// The read size in bytes; small, so that lines span several reads.
 const PIECE: usize = 7;
@@ -76,7 +76,7 @@ fn assert_round_trip(record: &Record) {
     let mut text = Vec::new();
     write(record, &mut text);
     let version = Version { group: GroupId(1), index: LogIndex(2) };
-    write_json(record, version, &mut text);
+    write_json(record, Naming::Databases, version, &mut text);
     let mut lines = Lines::new(&text[..], PIECE);
     let mut line = Vec::new();
     for _ in 0..2 {

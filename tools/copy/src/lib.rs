@@ -34,7 +34,7 @@ pub mod restore;
 mod walk;
 mod writer;
 
-pub use collections::{NEEDS_LEVEL, check_database, reader};
+pub use collections::reader;
 pub use fate::{Fate, Settled};
 use haystack_console::{clock, context, cue, failure, meter, output, signals};
 use haystack_status::units;

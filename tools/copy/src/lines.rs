@@ -293,7 +293,27 @@ pub(crate) fn looks_like_json(line: &[u8]) -> bool {
 /// writes JSON, with base64 for each field that a plain line cannot hold. A collection, a key with a time to live
 /// and a key outside database 0 are always written as JSON.
 pub fn write(record: &Record, out: &mut Vec<u8>) {
-    let (database, key) = Database::split(&record.key);
+    write_named(record, Naming::Databases, out);
+}
+
+/// How the start of a stored key is read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Naming {
+    /// It may be the prefix of a database.
+    #[default]
+    Databases,
+    /// It belongs to the name, because the cluster's feature level has not reserved those prefixes.
+    Verbatim,
+}
+
+impl Naming {
+    fn split(self, key: &[u8]) -> (Database, &[u8]) {
+        if self == Self::Databases { Database::split(key) } else { (Database::default(), key) }
+    }
+}
+
+fn write_named(record: &Record, naming: Naming, out: &mut Vec<u8>) {
+    let (database, key) = naming.split(&record.key);
     let value = &record.value[..];
     let start = out.len();
     let is_simple = database.number() == 0 && record.part.is_none() && record.ttl_ms.is_none();
@@ -312,7 +332,7 @@ pub fn write(record: &Record, out: &mut Vec<u8>) {
     }
     let plain_key = Some(key).filter(|key| fits_plain(key) && !looks_like_json(key));
     let plain_value = Some(value).filter(|value| fits_plain(value));
-    write_fields(record, plain_key, plain_value, None, out);
+    write_fields(record, naming, plain_key, plain_value, None, out);
 }
 
 /// Appends a line with only a key. A key that would be ambiguous as a plain line, or has control characters, is written
@@ -342,6 +362,7 @@ pub fn write_key(key: &[u8], out: &mut Vec<u8>) {
 #[derive(Debug, Default)]
 pub(crate) struct DumpWriter {
     has_lines: bool,
+    pub(crate) naming: Naming,
     has_tab: bool,
     /// The number of ordinary bare keys written, minus the number that resemble another format.
     margin: i64,
@@ -353,14 +374,14 @@ impl DumpWriter {
         let Record { key, value, .. } = record;
         let start = out.len();
         let is_first = !std::mem::replace(&mut self.has_lines, true);
-        write(record, out);
+        write_named(record, self.naming, out);
         let line = &out[start..out.len() - 1];
         if looks_like_json(line) {
             return;
         }
         if doubts::is_doubtful(line, is_first) {
             out.truncate(start);
-            return write_fields(record, Some(key), Some(value), None, out);
+            return write_fields(record, self.naming, Some(key), Some(value), None, out);
         }
         self.has_tab |= !value.is_empty();
         if !self.has_tab {
@@ -374,19 +395,20 @@ impl DumpWriter {
 }
 
 /// Appends a record's line as JSON, using base64 only for fields that are not valid UTF-8.
-pub(crate) fn write_json(record: &Record, version: Version, out: &mut Vec<u8>) {
-    write_fields(record, Some(Database::split(&record.key).1), Some(&record.value), Some(version), out);
+pub(crate) fn write_json(record: &Record, naming: Naming, version: Version, out: &mut Vec<u8>) {
+    write_fields(record, naming, Some(naming.split(&record.key).1), Some(&record.value), Some(version), out);
 }
 
 fn write_fields(
     Record { key, value, ttl_ms, part, .. }: &Record,
+    naming: Naming,
     plain_key: Option<&[u8]>,
     plain_value: Option<&[u8]>,
     version: Option<Version>,
     out: &mut Vec<u8>,
 ) {
     let [key_text, value_text] = [plain_key, plain_value].map(|plain| str::from_utf8(plain?).ok());
-    let (database, key) = Database::split(key);
+    let (database, key) = naming.split(key);
     let written = DumpJson {
         db: Some(database.number()).filter(|number| *number > 0),
         typed: Typed::new(Database::default(), part.as_deref()),

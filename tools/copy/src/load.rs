@@ -17,10 +17,9 @@ use std::fs::File;
 use std::io::{self, Read, Seek as _};
 use std::path::PathBuf;
 
-use haystack_client::{ClientError, Connection, Error, Refusal};
+use haystack_client::Connection;
 use haystack_wire::database::Database;
 
-use super::collections::NEEDS_LEVEL;
 use super::writer::claims::{Claims, JOBS_RETURN};
 use super::writer::{Mode, Writer};
 use crate::context::{Context, say};
@@ -105,15 +104,7 @@ pub fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
             Some(format!("--format {}{database} {}", syntax.name(), context.cluster_flags()));
     }
     drop(progress);
-    let stop = report.stop.as_ref().map(|stop| match &stop.error {
-        Error::Refused(Refusal::Malformed) if report.stopped_at_collection => {
-            Failure::new(Exit::Refused, NEEDS_LEVEL)
-        }
-        Error::Refused(Refusal::Malformed) => {
-            context.client_failure(&ClientError::FeatureLevel, true).prefixed("the record has a time to live")
-        }
-        error => context.failure(error, true),
-    });
+    let stop = report.stop.as_ref().map(|stop| context.failure(&stop.error, true));
     let exit = report.exit(stop.as_ref());
     // This is no error, because the dump of an empty cluster is empty too.
     if exit == Exit::Done && report.lines == 0 {

@@ -27,19 +27,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use haystack_client::AdminTarget;
-use haystack_status::{Levels, counter};
+use haystack_status::counter;
 use haystack_wire::database::Database;
-use haystack_wire::level::Feature;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 
-use super::collections::NEEDS_LEVEL;
 use crate::context::{Context, confirm, say, warn_of_glob};
 use crate::failure::{Exit, Failure};
 use crate::output;
 use access::Access;
 pub use direction::Direction;
-use keys::Limits;
 use remote::Remote;
 pub use report::MigrationJson;
 use transfer::{Follower, Transfer};
@@ -102,8 +99,8 @@ pub fn migrate(direction: Direction, asked: &Migration, context: &Context) -> Re
     }
     let remote = Remote::open(access)?;
     let name = remote.name.clone();
-    let limits = check_cluster(direction, &remote, context)?;
-    let mut transfer = Transfer::new(direction, asked, limits, context)?;
+    let value_limit = check_cluster(direction, &remote, context)?;
+    let mut transfer = Transfer::new(direction, asked, value_limit, context)?;
     let danger = match direction {
         Direction::Import => transfer.prepare_import(&remote)?,
         Direction::Export => transfer.prepare_export(&remote)?,
@@ -164,8 +161,8 @@ fn redis_database(
     }
 }
 
-/// Checks the feature level and that Redis is not this cluster.
-fn check_cluster(direction: Direction, remote: &Remote, context: &Context) -> Result<Limits, Failure> {
+/// Checks that Redis is not this cluster, and returns the length of the longest value to copy.
+fn check_cluster(direction: Direction, remote: &Remote, context: &Context) -> Result<usize, Failure> {
     let mut connection = context.open_for_status()?;
     let map = connection.map().map_err(|error| context.failure(&error, false))?;
     if remote.cluster_id == Some(map.cluster.to_string()) {
@@ -177,16 +174,7 @@ fn check_cluster(direction: Direction, remote: &Remote, context: &Context) -> Re
     }
     let status = connection.status_of(AdminTarget::Any);
     let status = status.map_err(|error| context.failure(&error, false))?;
-    if !Levels::current(&status).has(Feature::Collections) {
-        return Err(
-            Failure::new(Exit::Refused, NEEDS_LEVEL).prefixed(&format!("cannot {}", direction.verb()))
-        );
-    }
     let value_limit = counter(&status, "limits.value_bytes").map_or(VALUE_LIMIT, |limit| limit as usize);
-    Ok(Limits {
-        // The cluster may hold values from a time when its limit was higher, and an export reads them back from Redis.
-        value_bytes: direction.pick(value_limit, LARGE_VALUE_LIMIT),
-        allows_dates: Levels::current(&status).has(Feature::Dates),
-        allows_groups: Levels::current(&status).has(Feature::ConsumerGroups),
-    })
+    // The cluster may hold values from a time when its limit was higher, and an export reads them back from Redis.
+    Ok(direction.pick(value_limit, LARGE_VALUE_LIMIT))
 }

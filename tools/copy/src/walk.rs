@@ -54,8 +54,8 @@ pub(super) trait Pages {
 
 impl Pages for Connection {
     fn page(&mut self, slots: SlotRange, mut after: Option<Bytes>) -> Result<Page, Error> {
-        // A cluster below feature level 4 has no collections, and one below level 3 has no expiring keys. Every page
-        // tries the newest query first, since the level may be raised during the walk.
+        // Dumps and backups work at every feature level. The previous release refuses typed listings below level 4, and
+        // all listings below level 3. Every page tries the newest query first, since the level may be raised meanwhile.
         let queries: [&dyn Fn(Option<Bytes>) -> Query; 2] = [
             &|after| Query::ListTyped { slots, prefix: Bytes::new(), after, limit: PAGE_BYTES, values: true },
             &|after| Query::List { slots, prefix: Bytes::new(), after, limit: PAGE_BYTES, values: true },

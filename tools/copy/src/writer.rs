@@ -12,11 +12,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::{AdminTarget, Error, Refusal, Ticket};
+use haystack_client::{Error, Ticket};
 use haystack_elements::Roster;
-use haystack_status::Levels;
 use haystack_wire::layout::part::Part;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::Test;
 use haystack_wire::message::rows::Type;
 
@@ -85,8 +83,6 @@ pub(crate) struct Writer {
     open: HashMap<Bytes, Option<Box<Draft>>>,
     /// The keys of abandoned drafts, which are still to be deleted.
     abandoned: Vec<Bytes>,
-    /// Whether the cluster can hold consumer groups, once a record has had some.
-    allows_groups: Option<Result<(), Error>>,
 }
 
 impl Writer {
@@ -109,16 +105,6 @@ impl Writer {
     }
 
     fn write_batch(&mut self, pipe: &mut impl Pipe, records: &[Record], ttl: Ttl<'_>) -> Vec<Outcome> {
-        if self.allows_groups.is_none()
-            && records.iter().flat_map(|it| &it.part).any(|part| part.has_groups())
-        {
-            // An earlier release would store the rows, and lose them later.
-            self.allows_groups = Some(pipe.connection().status_of(AdminTarget::Any).and_then(|status| {
-                (Levels::current(&status).has(Feature::ConsumerGroups))
-                    .then_some(())
-                    .ok_or(Error::Refused(Refusal::Malformed))
-            }));
-        }
         let mut outcomes = vec![Outcome::NotSent; records.len()];
         let mut pipeline = Pipeline::new(pipe, WINDOW);
         let mut waiting = records.iter().enumerate().peekable();
@@ -180,9 +166,6 @@ impl Writer {
             None => {
                 return Err(invalid("the key's first record, with offset 0, is missing or invalid").into());
             }
-        }
-        if let Some(Err(error)) = self.allows_groups.as_ref().filter(|_| part.has_groups()) {
-            return Err(Outcome::Failed(error.clone()).into());
         }
         if part.is_whole() && flight.parts.len() == 1 {
             return Ok(Roster::default().accept(part).map_err(Outcome::Invalid)?);

@@ -67,7 +67,7 @@ pub(crate) fn settings(
 }
 
 /// The `backup.conf` of the host that took the backup, if it is there.
-pub(crate) fn taken_with(folder: &Path) -> Option<Settings> {
+fn taken_with(folder: &Path) -> Option<Settings> {
     Settings::read(&folder.join(CONFIG_COPY).join("backup.conf")).ok()
 }
 

@@ -3,11 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use haystack_wire::message::ledger::Schedule;
-use haystack_wire::message::shared::InheritedCopy;
 use serde::Deserialize;
 
 use crate::failure::Failure;
 use crate::settings::{INTERVALS, interval_ms, time_of_day_ms};
+
+/// Begins the comment that marks a file as another cluster's.
+const MARK: &str = "# Inherited `copy`";
 
 pub(crate) struct Settings {
     /// `None` if this host takes no backups.
@@ -15,8 +17,8 @@ pub(crate) struct Settings {
     pub(crate) dir: PathBuf,
     pub(crate) keep: usize,
     pub(crate) copy: Vec<String>,
-    /// Whether `copy` is still the command that `init --from` took from another cluster.
-    pub(crate) is_copy_inherited: bool,
+    /// Whether `init --from` took the file from another cluster.
+    pub(crate) is_inherited: bool,
     pub(crate) includes_caches: bool,
     /// Whether the file sets `caches`.
     pub(crate) names_caches: bool,
@@ -64,7 +66,7 @@ impl Settings {
             schedule: (every_ms > 0).then_some(Schedule { every_ms, at_ms }),
             dir: Some(dir).filter(|dir| dir.is_absolute()).ok_or("`dir` must be an absolute path")?,
             keep: keep.ok_or("`keep` must be a number of backups, at least 1")?,
-            is_copy_inherited: text.contains(&mark(&copy)),
+            is_inherited: is_marked(text),
             copy,
             names_caches: caches.is_some(),
             includes_caches: haystack_input::units::boolean(&spelling(caches, "true"))
@@ -73,29 +75,17 @@ impl Settings {
     }
 }
 
-/// Marks the `copy` in the text of another cluster's file as inherited. `None` if the file would run no command.
-pub(crate) fn with_inherited_copy(text: &str) -> Option<String> {
-    let settings = Settings::parse(text).ok().filter(|it| !it.copy.is_empty())?;
-    if settings.is_copy_inherited {
-        return Some(text.to_owned());
+/// Marks the text of another cluster's file as inherited.
+pub(crate) fn as_inherited(text: &str) -> String {
+    if is_marked(text) {
+        return text.to_owned();
     }
-    Some(format!(
-        "{}\n\n{} With this destination, it runs only after `haystackctl config set backup_isolation no`.\n",
-        text.trim_end(),
-        mark(&settings.copy)
-    ))
+    let effect = "Backups are isolated until you run `haystackctl config set backup_isolation no`";
+    format!("{}\n\n{MARK} and `dir`. {effect}.\n", text.trim_end())
 }
 
-/// What identifies the storage of a `copy`: the words with `{name}`, or else all. Another option makes no other storage.
-pub(crate) fn destination(copy: &[String]) -> Vec<String> {
-    let named =
-        Vec::from_iter(copy.iter().filter(|word| word.contains("{name}") && *word != "{name}").cloned());
-    if named.is_empty() { copy.to_vec() } else { named }
-}
-
-/// A comment, because earlier releases refuse a key that they do not know. It is void once the destination changes.
-fn mark(copy: &[String]) -> String {
-    format!("# Inherited `copy`, digest {:x}.", InheritedCopy::of(&destination(copy)).digest())
+fn is_marked(text: &str) -> bool {
+    text.lines().any(|line| line.starts_with(MARK))
 }
 
 /// A value in lower case, without its quotes.
@@ -155,18 +145,16 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_inherited_until_its_destination_changes() {
-        let is_inherited = |text: &str| Settings::parse(text).unwrap().is_copy_inherited;
-        let original = "copy = ['upload', '{path}', 'production']";
-        let marked = with_inherited_copy(original).unwrap();
+    fn a_file_stays_inherited_whatever_its_settings_become() {
+        let is_inherited = |text: &str| Settings::parse(text).unwrap().is_inherited;
+        let marked = as_inherited(BACKUP_TEMPLATE);
+        let edited = format!("{marked}copy = ['upload', '{{path}}', 'production']");
+        let of_release_0_6 = "# Inherited `copy`, digest 3f2a. With this destination, it runs only after ...";
         assert_eq!(
-            [original, &marked, &marked.replace("production", "test")].map(is_inherited),
-            [false, true, false]
+            [BACKUP_TEMPLATE, &marked, &edited, of_release_0_6].map(is_inherited),
+            [false, true, true, true]
         );
-        assert_eq!(with_inherited_copy(&marked), Some(marked));
-        let marked = with_inherited_copy("copy = ['cp', '-r', '{path}', '/mnt/{name}']").unwrap();
-        assert!(is_inherited(&marked.replace("-r", "-a")) && !is_inherited(&marked.replace("mnt", "srv")));
-        assert_eq!(with_inherited_copy(BACKUP_TEMPLATE), None);
+        assert_eq!(as_inherited(&marked), marked);
     }
 
     #[test]

@@ -557,16 +557,44 @@ impl Command {
         )
     }
 
-    /// The value of `--db` for a command that can create keys, and otherwise database 0.
-    pub(crate) fn written_database(&self) -> Database {
+    /// Whether the command also works while the cluster is below the oldest feature level that this release serves. That
+    /// holds for operations on nodes, for backups and dumps, and for plain requests in database 0.
+    pub(crate) fn works_at_any_level(&self) -> bool {
+        let is_first = |db: &Db| db.get() == Database::default();
         match self {
-            Self::Put(Put { db, .. })
-            | Self::Cas(Cas { db, .. })
-            | Self::Incr(Incr { db, .. })
-            | Self::Txn(Txn { db, .. })
-            | Self::Load(Load { db, .. })
-            | Self::Restore(Restore { db, prefix: Some(_), .. }) => db.get(),
-            _ => Database::default(),
+            Self::Get(Get { db, .. })
+            | Self::Put(Put { db, ttl: None, .. })
+            | Self::Cas(Cas { db, ttl: None, .. })
+            | Self::Delete(Delete { db, prefix: None, .. }) => is_first(db),
+            Self::Dump(Dump { db, prefix, .. }) => db.given.is_none() && prefix.is_none(),
+            Self::Config(asked) => matches!(asked.command, ConfigCommand::Get(_)),
+            Self::Backup(_)
+            | Self::Status(_)
+            | Self::Top(_)
+            | Self::Members(_)
+            | Self::Addresses(_)
+            | Self::Partitions(_)
+            | Self::Coordinator(_)
+            | Self::Where(_)
+            | Self::Events(_)
+            | Self::Wait(_)
+            | Self::BugReport(_)
+            | Self::Drain(_)
+            | Self::Keep(_)
+            | Self::Remove(_)
+            | Self::Replace(_)
+            | Self::Rebalance(_)
+            | Self::Set(_)
+            | Self::Split(_)
+            | Self::TransferLeader(_)
+            | Self::Plans(_)
+            | Self::Abort(_)
+            | Self::RollingCheck(_)
+            | Self::Upgrade(_)
+            | Self::Recover(_)
+            | Self::Found(_)
+            | Self::Kubernetes(_) => true,
+            _ => false,
         }
     }
 }

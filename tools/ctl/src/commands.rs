@@ -39,7 +39,8 @@ mod verify;
 mod watch;
 mod write;
 
-use haystack_copy::{check_database, dump, load, migrate};
+use haystack_console::release::Requirement;
+use haystack_copy::{dump, load, migrate};
 use haystack_wire::message::data::Expiry;
 
 use crate::cli::Command;
@@ -53,7 +54,9 @@ pub(crate) use lock::run_if_helper;
 /// # Errors
 /// The command's failure, with its exit status.
 pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure> {
-    check_database(command.written_database(), context)?;
+    let requirement =
+        if command.works_at_any_level() { Requirement::any_level() } else { Requirement::default() };
+    let context = &Context { requirement, ..context.clone() };
     match command {
         Command::Get(asked) => get::get(asked, context),
         Command::Put(asked) => write::put(asked, context),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use haystack_client::{DEFAULT_CLUSTER_NAME, KeyRing, SendErrors};
 pub(crate) use haystack_console::context::{Context, confirm, say, say_contact, warn_of_glob};
+use haystack_console::release::Requirement;
 
 use crate::cli::{Addresses, Options};
 use crate::failure::Failure;
@@ -40,6 +41,7 @@ impl TryFrom<Options> for Context {
             keys,
             key_file: options.key_file,
             send_errors: SendErrors::default(),
+            requirement: Requirement::default(),
         })
     }
 }

@@ -7,7 +7,6 @@ mod tests;
 use std::sync::LazyLock;
 
 use haystack_input::near::did_you_mean;
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::directory::REPLICAS_LIMIT;
 use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_COPY, BACKUP_EVERY};
 use haystack_wire::message::maintenance::ClusterMode;
@@ -57,8 +56,6 @@ pub(crate) enum SettingJson {
 pub(crate) struct Setting {
     pub(crate) name: &'static str,
     kind: Kind,
-    /// The feature level that a change needs.
-    pub(crate) level: Level,
     pub(crate) home: Home,
     help: &'static str,
 }
@@ -78,13 +75,14 @@ pub(crate) enum Home {
     Named,
 }
 
-/// All records of a cluster. Earlier releases lack the optional ones.
+/// All records of a cluster.
+#[derive(Default)]
 pub(crate) struct Records {
     pub(crate) map: Settings,
-    pub(crate) mode: Option<ClusterMode>,
-    pub(crate) shared: Option<Summary>,
-    pub(crate) named: Option<Vec<(String, u64)>>,
-    pub(crate) zones: Option<Vec<String>>,
+    pub(crate) mode: ClusterMode,
+    pub(crate) shared: Summary,
+    pub(crate) named: Vec<(String, u64)>,
+    pub(crate) zones: Vec<String>,
 }
 
 pub(crate) const AUTO_SPLIT: &str = "auto_split";
@@ -95,7 +93,6 @@ pub(crate) static ALL: [Setting; 15] = [
     Setting {
         name: "min_replicas_for_writes",
         kind: Kind::Count { max: REPLICAS_LIMIT as u64 },
-        level: Level::FIRST,
         home: Home::Map {
             get: |map| Some(map.min_replicas_for_writes.into()),
             set: |map, value| map.min_replicas_for_writes = value.unwrap_or(0) as u32,
@@ -105,7 +102,6 @@ pub(crate) static ALL: [Setting; 15] = [
     Setting {
         name: "repair_after",
         kind: Kind::Duration { min_ms: 1000 },
-        level: Level::FIRST,
         home: Home::Map { get: |map| map.repair_after_ms, set: |map, value| map.repair_after_ms = value },
         help: "The delay before an unreachable node is replaced. A node in memory mode that is known to have exited \
                is replaced at once. The default is in the coordinator's config file",
@@ -113,7 +109,6 @@ pub(crate) static ALL: [Setting; 15] = [
     Setting {
         name: "max_concurrent_repairs",
         kind: Kind::Count { max: PLANS_LIMIT as u64 },
-        level: Level::FIRST,
         home: Home::Map {
             get: |map| Some(map.max_concurrent_repairs.into()),
             set: |map, value| map.max_concurrent_repairs = value.unwrap_or(0) as u32,
@@ -123,7 +118,6 @@ pub(crate) static ALL: [Setting; 15] = [
     Setting {
         name: "snapshot_rate",
         kind: Kind::Rate { min: 1 << 20 },
-        level: Level::FIRST,
         home: Home::Map {
             get: |map| Some(map.snapshot_rate),
             set: |map, value| map.snapshot_rate = value.unwrap_or(0),
@@ -133,7 +127,6 @@ pub(crate) static ALL: [Setting; 15] = [
     Setting {
         name: "pause_repairs",
         kind: Kind::Switch,
-        level: Level::FIRST,
         home: Home::Map {
             get: |map| Some(map.pause_repairs.into()),
             set: |map, value| map.pause_repairs = value == Some(1),
@@ -143,7 +136,6 @@ pub(crate) static ALL: [Setting; 15] = [
     Setting {
         name: AUTO_SPLIT,
         kind: Kind::Switch,
-        level: Feature::Splitting.level(),
         home: Home::Mode {
             get: |mode| Some(mode.splitting.auto_split.into()),
             change: |value| ModeSetting::AutoSplit(value == Some(1)),
@@ -153,7 +145,6 @@ pub(crate) static ALL: [Setting; 15] = [
     Setting {
         name: "partition_size",
         kind: Kind::Size { min: PARTITION_SIZE_MIN, max: u64::MAX },
-        level: Feature::Splitting.level(),
         home: Home::Mode { get: |mode| mode.splitting.partition_size, change: ModeSetting::PartitionSize },
         help: "The size above which auto_split splits. The default is 1GiB, or a quarter of the median memory limit if less. \
                The default applies only if other nodes can take data, or a node holds over 8GiB",
@@ -161,7 +152,6 @@ pub(crate) static ALL: [Setting; 15] = [
     Setting {
         name: "read_lease",
         kind: Kind::Lease,
-        level: Feature::ReadVotes.level(),
         home: Home::Mode {
             get: |mode| mode.read_lease_ms.map(u64::from),
             change: |value| ModeSetting::ReadLease(value.map(|millis| millis as u16)),
@@ -173,7 +163,6 @@ pub(crate) static ALL: [Setting; 15] = [
         name: MEMORY_LIMIT,
         // No host has more, and a larger value could overflow sums.
         kind: Kind::Size { min: MEMORY_LIMIT_MIN, max: 1 << 50 },
-        level: Feature::SharedConfig.level(),
         home: Home::MemoryLimit,
         help: "The data that each node stores at most; needs no restart. It must be more than any node stores now. A \
                host's `memory_ceiling` rises with it, up to the host's memory, unless it is set to a size. The default \
@@ -182,7 +171,6 @@ pub(crate) static ALL: [Setting; 15] = [
     Setting {
         name: AUTO_FINALIZE,
         kind: Kind::Choice,
-        level: Feature::ExtendedConfig.level(),
         home: Home::Named,
         help: "Raise the feature level once all nodes have supported a higher one for 24 hours, which is the default. Set \
                `no` to keep a rollback possible until you run `upgrade finalize`",
@@ -190,28 +178,24 @@ pub(crate) static ALL: [Setting; 15] = [
     Setting {
         name: BACKUP_EVERY,
         kind: Kind::Interval,
-        level: Feature::ExtendedConfig.level(),
         home: Home::Named,
         help: "The time between scheduled backups. The default is the shortest `every` in the hosts' backup.conf",
     },
     Setting {
         name: BACKUP_AT,
         kind: Kind::TimeOfDay,
-        level: Feature::ExtendedConfig.level(),
         home: Home::Named,
         help: "When a scheduled backup is due. The default is `at` in backup.conf",
     },
     Setting {
         name: BACKUP_COPY,
         kind: Kind::Choice,
-        level: Feature::ExtendedConfig.level(),
         home: Home::Named,
         help: "Count a backup only once it is copied off its host. By default, that holds once any host has had a `copy`",
     },
     Setting {
         name: BACKUP_ISOLATION,
         kind: Kind::Choice,
-        level: Feature::ExtendedConfig.level(),
         home: Home::Named,
         help: "Keep scheduled backups out of another cluster's storage, as a rehearsal must. By default, that holds after \
                a restore or a fork. Set `no` once this cluster replaces the original",
@@ -219,7 +203,6 @@ pub(crate) static ALL: [Setting; 15] = [
     Setting {
         name: PREFERRED_ZONES,
         kind: Kind::Zones,
-        level: Feature::PreferredZones.level(),
         home: Home::PreferredZones,
         help: "Keep leaders, the coordinator and the Sentinel primary in the first of these zones that is healthy. The first \
                needs room for a replica of all data, or for each majority if there are only two zones. By default, all zones are equal",
@@ -233,9 +216,6 @@ pub(crate) fn help() -> &'static str {
             let mut help = it.help.to_owned();
             help.extend(
                 it.initial().number().map(|_| format!(". The default is `{}`", it.format(&it.initial()))),
-            );
-            help.extend(
-                (it.level != Level::FIRST).then(|| format!(". A change needs feature level {}", it.level)),
             );
             format!(
                 "\n    {}: {}\n        {}",
@@ -315,37 +295,27 @@ impl Setting {
         }
     }
 
-    /// Its value in `records`, unless the cluster's release lacks it.
-    pub(crate) fn get(&self, records: &Records) -> Option<Value> {
-        let number = match self.home {
-            Home::PreferredZones => return records.zones.clone().map(Value::Zones),
-            Home::Map { get, .. } => Some(get(&records.map)),
-            Home::Mode { get, .. } => records.mode.as_ref().map(get),
-            Home::MemoryLimit => records.shared.map(|shared| shared.memory_limit),
-            Home::Named => Some(
-                records.named.as_ref()?.iter().find(|(name, _)| name == self.name).map(|(_, value)| *value),
-            ),
-        };
-        number.map(Value::Number)
+    /// Its value in `records`.
+    pub(crate) fn get(&self, records: &Records) -> Value {
+        Value::Number(match self.home {
+            Home::PreferredZones => return Value::Zones(records.zones.clone()),
+            Home::Map { get, .. } => get(&records.map),
+            Home::Mode { get, .. } => get(&records.mode),
+            Home::MemoryLimit => records.shared.memory_limit,
+            Home::Named => records.named.iter().find(|(name, _)| name == self.name).map(|(_, value)| *value),
+        })
     }
 
     /// Its value before anything has set it.
     pub(crate) fn initial(&self) -> Value {
-        self.get(&Records {
-            map: Settings::default(),
-            mode: Some(ClusterMode::default()),
-            shared: None,
-            named: None,
-            zones: Some(Vec::new()),
-        })
-        .unwrap_or(Value::Number(None))
+        self.get(&Records::default())
     }
 }
 
 impl Records {
-    /// The settings that the cluster's release has, with their values.
+    /// All settings, with their values.
     pub(crate) fn values(&self) -> impl Iterator<Item = (&'static Setting, Value)> {
-        ALL.iter().filter_map(|setting| Some((setting, setting.get(self)?)))
+        ALL.iter().map(|setting| (setting, setting.get(self)))
     }
 
     /// One `name = value` line per setting.

@@ -26,7 +26,7 @@ use crate::ids::ClusterId;
 use crate::keys::{KEY_BYTES, KeyId, KeyRing, Rights};
 use crate::level::Feature;
 pub(super) use codec::NAMED_SETTINGS;
-pub use isolation::{BACKUP_ISOLATION, InheritedCopy};
+pub use isolation::{BACKUP_ISOLATION, is_isolated};
 pub use verdict::BackupVerdict;
 
 /// The most bytes of an encoded [`SharedConfig`].

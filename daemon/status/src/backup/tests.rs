@@ -1,21 +1,28 @@
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::details::Details;
 use haystack_wire::message::ledger::{FailedRun, Schedule};
+use haystack_wire::message::plan::Plans;
 use serde_json::json;
 
 use super::*;
 use crate::fixtures::{node, status_of, view_of};
+use crate::health::{Health, before_restart, judge, missing};
 use crate::json::to_value;
 
-/// The view of a daemon that reports only counters.
-fn counted(backup_good_ms: u64, backup_overdue_ms: u64) -> View {
+/// The view at 9 s of a cluster with this last good backup and this deadline.
+fn timed(good_ms: u64, overdue_ms: u64) -> View {
     let mut status = status_of(1);
-    status.counters.extend(Summary { backup_good_ms, backup_overdue_ms, ..Summary::default() }.to_counters());
     status.counters.push((CLOCK_COUNTER.to_owned(), 9000));
-    view_of([status])
+    let mut view = view_of([status]);
+    details(&mut view).backups = Some(BackupVerdict { good_ms, overdue_ms, ..BackupVerdict::default() });
+    view
 }
 
-/// The warnings about a cluster whose hosts n1 and n2 have the default settings, after `change`.
+fn details(view: &mut View) -> &mut Details {
+    view.details.get_mut(&node(1)).unwrap()
+}
+
+/// The problem and the warnings about a cluster whose hosts n1 and n2 have the default settings, after `change`.
 fn warned(change: impl Fn(&mut BackupVerdict, &mut Ledger)) -> String {
     let schedule = Some(Schedule::DEFAULT);
     let host =
@@ -23,19 +30,28 @@ fn warned(change: impl Fn(&mut BackupVerdict, &mut Ledger)) -> String {
     let mut ledger = Ledger { hosts: vec![host("n1"), host("n2")], ..Ledger::default() };
     let mut verdict = BackupVerdict { schedule, good_ms: 1000, overdue_ms: 9001, ..BackupVerdict::default() };
     change(&mut verdict, &mut ledger);
-    let mut view = counted(0, 0);
+    let mut view = timed(0, 0);
     view.details.insert(node(1), Details { backups: Some(verdict), ledger, ..Details::default() });
-    warnings(&view).join("\n")
+    Vec::from_iter(problem(&view).into_iter().chain(warnings(&view))).join("\n")
 }
 
 #[test]
-fn with_counters_alone_only_a_missed_deadline_is_a_warning() {
-    assert!([counted(0, 0), counted(0, 9001), counted(1000, 0)].iter().all(|view| warnings(view).is_empty()));
-    assert!(warnings(&counted(0, 9000))[0].contains("no good one"));
-    assert!(warnings(&counted(1000, 2000))[0].contains("is 8 s old"));
-    assert_eq!(line(&counted(1000, 9001)).unwrap(), "last good backup: 8 s ago");
+fn a_missed_deadline_degrades_the_cluster_but_holds_up_nothing() {
+    for view in [timed(0, 0), timed(0, 9001), timed(1000, 0)] {
+        assert!(judge(&view).health == Health::Ok && warnings(&view).is_empty());
+    }
+    for (view, said) in [(timed(0, 9000), "no good one"), (timed(1000, 2000), "is 8 s old")] {
+        let report = judge(&view);
+        assert!(report.health == Health::Degraded && report.problems[0].contains(said), "{report:?}");
+        assert!(
+            view.is_ready()
+                && missing(&view).is_empty()
+                && before_restart(&view, &Plans::default()).is_empty()
+        );
+    }
+    assert_eq!(line(&timed(1000, 9001)).unwrap(), "last good backup: 8 s ago");
     assert_eq!(
-        to_value(&json(&counted(1000, 2000))),
+        to_value(&json(&timed(1000, 2000))),
         json!({
             "scheduled": true, "overdue": true, "age_s": 8, "place": null, "copied": null, "requires_copy": false,
             "every_s": null, "last_failure": null, "omitted_caches": []
@@ -44,7 +60,7 @@ fn with_counters_alone_only_a_missed_deadline_is_a_warning() {
 }
 
 #[test]
-fn each_way_to_lose_backups_is_a_warning_that_names_the_host() {
+fn each_way_to_lose_backups_is_reported_with_its_host() {
     assert_eq!(warned(|_, _| {}), "");
     let uncopied = warned(|verdict, ledger| {
         verdict.requires_copy = true;
@@ -87,8 +103,9 @@ fn with_backup(path: &str, settings: &[(&str, u64)]) -> View {
         Record { began_ms: 1000, host: String::new(), node: None, path, is_copied: false, is_present: true };
     let ledger = Ledger { records: vec![record], ..Ledger::default() };
     let settings = Some(settings.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect());
-    let mut view = counted(1000, 9001);
-    view.details.insert(node(1), Details { ledger, settings, ..Details::default() });
+    let mut view = timed(1000, 9001);
+    details(&mut view).ledger = ledger;
+    details(&mut view).settings = settings;
     view
 }
 
@@ -107,24 +124,33 @@ fn the_status_says_what_the_last_good_backup_omits_whatever_the_rules_are_now() 
 fn the_line_tells_a_missing_copy_from_a_missing_backup() {
     let mut view = with_backup("/b/5-keys", &[]);
     let verdict = BackupVerdict { requires_copy: true, overdue_ms: 1, ..BackupVerdict::default() };
-    view.details.get_mut(&node(1)).unwrap().backups = Some(verdict);
+    details(&mut view).backups = Some(verdict);
     assert_eq!(line(&view).unwrap(), "last good backup: none that was copied");
 }
 
 #[test]
-fn without_a_copy_isolation_is_a_warning_only_while_it_diverts_backups() {
-    let warned = |path, choice| warnings(&with_backup(path, &[("backup_isolation", choice)])).concat();
-    assert!(warned("/b/.isolated/5-keys", 1).contains("go to /b/.isolated,"));
-    assert_eq!([warned("/b/5-keys", 1), warned("/b/.isolated/5-keys", 0)], ["", ""]);
+fn isolation_is_a_warning_while_backups_are_scheduled() {
+    let warns = |settings: &[(&str, u64)], schedule| {
+        let mut view = with_backup("/b/5-keys", settings);
+        details(&mut view).backups.as_mut().unwrap().schedule = schedule;
+        warnings(&view).concat().contains(END_ISOLATION)
+    };
+    let daily = Some(Schedule::DEFAULT);
+    // Release 0.6.0 stored 0 if the original had no `copy`, and otherwise a digest.
+    for inherited in [0, 1, 4711].map(|value| ("backup_inherited", value)) {
+        assert!(warns(&[inherited], daily) && !warns(&[inherited], None));
+        assert!(!warns(&[inherited, ("backup_isolation", 0)], daily));
+    }
+    assert!(warns(&[("backup_isolation", 1)], daily) && !warns(&[], daily));
 }
 
 #[test]
 fn the_line_says_when_the_first_backup_is_expected_or_why_none_is() {
-    assert_eq!(line(&counted(0, 12_000)).unwrap(), "last good backup: none yet; one is expected within 3 s");
-    assert_eq!(line(&counted(0, 9000)).unwrap(), "last good backup: none yet");
-    let unscheduled = |details| {
-        let mut view = counted(0, 0);
-        view.details.insert(node(1), details);
+    assert_eq!(line(&timed(0, 12_000)).unwrap(), "last good backup: none yet; one is expected within 3 s");
+    assert_eq!(line(&timed(0, 9000)).unwrap(), "last good backup: none yet");
+    let unscheduled = |details: Details| {
+        let mut view = timed(0, 0);
+        view.details.insert(node(1), Details { backups: Some(BackupVerdict::default()), ..details });
         line(&view).unwrap()
     };
     assert!(unscheduled(Details::default()).ends_with("; no host has reported a backup schedule"));

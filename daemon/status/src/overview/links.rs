@@ -54,7 +54,7 @@ impl Inbound {
                 // Nodes that share no group have no link.
                 None if row.rtt_us == 0 => return None,
                 None if row.up => Link::Up { rtt_us: row.rtt_us, loss_ppm: row.loss_ppm },
-                // An older release does not report how long the link has been silent.
+                // The daemon does not know how long the link has been silent.
                 None => Link::Down(ARRIVING_MS),
             };
             Some((node, link))

@@ -1,4 +1,4 @@
-use haystack_wire::message::admin::{NodeStatus, silence_counter};
+use haystack_wire::message::admin::NodeStatus;
 
 use super::*;
 use crate::fixtures::{node, status_of, view_of, without};
@@ -6,13 +6,15 @@ use crate::fixtures::{node, status_of, view_of, without};
 /// Simulates one page refresh at the given second.
 fn render(overview: &mut Overview, second: u64, answers: &[Status], events: &[EventRecord]) -> Value {
     let now = Duration::from_secs(second);
-    answers.iter().for_each(|status| overview.observe(now, status, &Details::from_counters(status)));
+    answers.iter().for_each(|status| overview.observe(now, status, &Details::default()));
     overview.render(now, answers[0].node, &view_of(answers.to_vec()), events)
 }
 
-fn silent(mut status: Status, peer: u8, millis: u64) -> Status {
-    status.counters.push((silence_counter(node(peer)), millis));
-    status
+/// The details of a daemon that has not heard from `peer` for this long.
+fn silent(peer: u8, millis: u64) -> Details {
+    let mut details = Details::default();
+    details.nodes.entry(node(peer)).or_default().silence_ms = Some(millis);
+    details
 }
 
 #[test]
@@ -27,8 +29,13 @@ fn a_cut_is_one_way_only_if_the_other_direction_delivers() {
         ),
         (1400, 1600, ["silent", "arriving"], None),
     ] {
-        let answers = [silent(status_of(1), 2, at_n1), silent(status_of(2), 1, at_n2), status_of(3)];
-        let page = render(&mut Overview::default(), 0, &answers, &[]);
+        let answers = [1, 2, 3].map(status_of);
+        let mut overview = Overview::default();
+        for (status, details) in answers.iter().zip([silent(2, at_n1), silent(1, at_n2), Details::default()])
+        {
+            overview.observe(Duration::ZERO, status, &details);
+        }
+        let page = overview.render(Duration::ZERO, node(1), &view_of(answers), &[]);
         let rows = &page["links"]["rows"];
         assert_eq!([&rows[0][1]["state"], &rows[1][0]["state"]], states);
         assert_eq!(rows[2][0], json!({"state": "up", "rtt_us": 250, "loss_ppm": 1000}));
@@ -41,11 +48,11 @@ fn a_cut_is_one_way_only_if_the_other_direction_delivers() {
 fn a_dead_node_is_not_shown_as_a_cut_link_and_its_last_report_is_dropped() {
     let mut overview = Overview::default();
     render(&mut overview, 0, &[1, 2, 3].map(status_of), &[]);
-    let mut view = view_of([1, 2].map(|number| silent(without(status_of(number), 3), 3, 9000)));
+    let mut view = view_of([1, 2].map(|number| without(status_of(number), 3)));
     view.silent.push("127.0.0.3:7400".to_owned());
-    view.answers.iter().for_each(|(_, status)| {
-        overview.observe(Duration::from_secs(2), status, &Details::from_counters(status))
-    });
+    view.answers
+        .iter()
+        .for_each(|(_, status)| overview.observe(Duration::from_secs(2), status, &silent(3, 9000)));
     let page = overview.render(Duration::from_secs(2), node(1), &view, &[]);
     let rows = &page["links"]["rows"];
     assert_eq!([&rows[2][0]["state"], &rows[0][2]["state"]], ["silent", "unknown"]);
@@ -85,11 +92,11 @@ fn a_large_cluster_is_polled_in_rotation_and_a_cut_link_stays_visible() {
     let mut overview = Overview::default();
     let asked: BTreeSet<_> = (0..13).flat_map(|_| overview.targets(&own)).collect();
     assert_eq!((asked.len(), overview.targets(&own).len()), (99, ASKED_MAX));
-    let mut answers: Vec<Status> =
-        (1..=100).map(|number| Status { node: node(number), ..own.clone() }).collect();
-    answers[98] = silent(answers[98].clone(), 100, 100);
-    answers[99] = silent(answers[99].clone(), 99, 9000);
-    let page = render(&mut overview, 0, &answers, &[]);
+    let answers = Vec::from_iter((1..=100).map(|number| Status { node: node(number), ..own.clone() }));
+    render(&mut overview, 0, &answers, &[]);
+    overview.observe(Duration::ZERO, &answers[98], &silent(100, 100));
+    overview.observe(Duration::ZERO, &answers[99], &silent(99, 9000));
+    let page = overview.render(Duration::ZERO, node(1), &view_of(answers), &[]);
     assert_eq!(page["links"]["nodes"].as_array().unwrap().len(), 32);
     assert_eq!(page["problems"][0], "one-way cut: packets from n99 do not reach n100");
     let ends = [99, 100].map(|number| SocketAddr::from(([127, 0, 0, number], 7400)));

@@ -17,7 +17,7 @@ type Histogram<T> = BTreeMap<u64, T>;
 pub(super) struct Traffic {
     at: Duration,
     counts: [Histogram<u64>; 2],
-    /// Requests per second in each bucket. `None` until the second status, and for an older release.
+    /// Requests per second in each bucket. `None` until the second status.
     rates: Option<[Histogram<f64>; 2]>,
 }
 

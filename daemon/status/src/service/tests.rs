@@ -4,7 +4,7 @@ use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::plan::Plans;
 
 use super::*;
-use crate::fixtures::{node, status_of, view_of, without};
+use crate::fixtures::{about, node, status_of, view_of, without};
 use crate::health::{Health, before_restart, judge};
 use crate::hosts::tolerated_failures;
 use crate::restart_risks;
@@ -12,40 +12,40 @@ use crate::tests::text_of;
 
 const DISKS: [DiskState; 4] = [DiskState::Healthy, DiskState::Low, DiskState::Full, DiskState::Stalled];
 
-fn with(disks: [DiskState; 3], min_replicas: u64) -> Status {
-    let mut status = status_of(1);
+fn with(mut status: Status, disks: [DiskState; 3], min_replicas: u64) -> View {
     status.counters.push((Settings::MIN_REPLICAS_COUNTER.to_owned(), min_replicas));
+    let mut view = view_of([status]);
     for (disk, number) in disks.into_iter().zip(1..) {
-        status
-            .counters
-            .extend(Condition { disk, ..Condition::healthy(Level::OLDEST) }.to_counters(node(number)));
+        about(&mut view, number).condition = Some(Condition { disk, ..Condition::healthy(Level::OLDEST) });
     }
-    status
+    view
 }
 
-fn verdict(status: Status) -> String {
-    text_of(&view_of([status])).lines().next().unwrap().to_owned()
+fn verdict(view: &View) -> String {
+    text_of(view).lines().next().unwrap().to_owned()
 }
 
 #[test]
 fn the_verdict_says_which_writes_are_refused() {
     let [healthy, low, full, _] = DISKS;
-    assert!(verdict(with([healthy, healthy, full], 1)).starts_with("degraded: all data is served"));
-    assert!(verdict(with([healthy, low, full], 1)).contains("writes that add data are refused"));
-    assert!(verdict(with([healthy, full, full], 1)).ends_with("but writes are refused"));
-    let too_few = text_of(&view_of([without(with([healthy; 3], 3), 3)]));
+    assert!(
+        verdict(&with(status_of(1), [healthy, healthy, full], 1)).starts_with("degraded: all data is served")
+    );
+    assert!(
+        verdict(&with(status_of(1), [healthy, low, full], 1)).contains("writes that add data are refused")
+    );
+    assert!(verdict(&with(status_of(1), [healthy, full, full], 1)).ends_with("but writes are refused"));
+    let too_few = text_of(&with(without(status_of(1), 3), [healthy; 3], 3));
     assert!(
         too_few.contains("but writes are refused\n") && too_few.contains("`min_replicas_for_writes`"),
         "{too_few}"
     );
 
-    let mut status = status_of(1);
-    status.counters.extend(MemoryUsage { used: 100 << 20, limit: 100 << 20 }.to_counters(node(3)));
-    assert!(
-        verdict(status.clone()).starts_with("degraded: reads and deletes are served, but writes that add")
-    );
-    status.groups[1].replicas[2].node = node(4);
-    assert!(verdict(status).contains("are refused in partition 2,"));
+    let mut view = view_of([status_of(1)]);
+    about(&mut view, 3).memory = Some(MemoryUsage { used: 100 << 20, limit: 100 << 20 });
+    assert!(verdict(&view).starts_with("degraded: reads and deletes are served, but writes that add"));
+    view.groups[1].replicas[2].node = node(4);
+    assert!(verdict(&view).contains("are refused in partition 2,"));
 }
 
 /// The model takes writes while enough nodes answer, and two of them have a suitable disk.
@@ -62,7 +62,7 @@ fn tolerance_and_rolling_check_promise_only_what_holds_after_any_failure() {
         let writes = |stopped| [takes(stopped, &DISKS[..2]), takes(stopped, &DISKS[..1])];
         let survives = writes(None)[0] && (0..3).all(|stopped| writes(Some(stopped)) == writes(None));
 
-        let view = view_of([with(disks, min_replicas as u64)]);
+        let view = with(status_of(1), disks, min_replicas as u64);
         assert_eq!(tolerated_failures(&view), Some(survives.into()), "{disks:?}, {min_replicas}");
         let is_silent =
             before_restart(&view, &Plans::default()).is_empty() && restart_risks(&view).is_empty();

@@ -70,7 +70,7 @@ pub struct StatusJson {
     /// The caches, or null without cache rules.
     caches: Option<caches::CachesJson>,
     /// Whether a restore is unfinished.
-    restoring: Option<bool>,
+    restoring: bool,
     /// The leader of the directory.
     coordinator: Option<CoordinatorJson>,
     /// The totals of the open plans.

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::super::health::{Health, before_restart, judge, missing, why_full, why_not_ready};
 use super::super::show;
 use super::*;
-use crate::fixtures::{durable, node, status_of, view_of, without};
+use crate::fixtures::{about, durable, node, status_of, view_of, without};
 use crate::json::to_value;
 use crate::tests::{change, text_of};
 
@@ -15,10 +15,11 @@ use crate::tests::{change, text_of};
 fn with(level: u64, conditions: &[Condition]) -> View {
     let mut status = status_of(1);
     status.counters.push(("cluster.feature_level".to_owned(), level));
+    let mut view = view_of([status]);
     for (condition, number) in conditions.iter().zip(1..) {
-        status.counters.extend(condition.to_counters(node(number)));
+        about(&mut view, number).condition = Some(*condition);
     }
-    view_of([status])
+    view
 }
 
 #[test]
@@ -32,11 +33,11 @@ fn the_cluster_is_durable_only_when_all_voters_are() {
         text_of(&view_of([mixed])).contains("can still lose data. To convert with `durable = true`: n3\n")
     );
 
-    let mut on_tmpfs = durable(status_of(1), &[1, 2, 3]);
-    on_tmpfs
-        .counters
-        .extend(Condition { volatile: true, ..Condition::healthy(Level::OLDEST) }.to_counters(on_tmpfs.node));
-    assert_eq!(storage(on_tmpfs), json!({"mode": "volatile", "to_convert": ["n1"]}));
+    let mut on_tmpfs = view_of([durable(status_of(1), &[1, 2, 3])]);
+    let own = on_tmpfs.base.node;
+    on_tmpfs.details.get_mut(&own).unwrap().nodes.entry(own).or_default().condition =
+        Some(Condition { volatile: true, ..Condition::healthy(Level::OLDEST) });
+    assert_eq!(to_value(&Guarantee::of(&on_tmpfs)), json!({"mode": "volatile", "to_convert": ["n1"]}));
 
     let damaged = text_of(&with(
         Level::OLDEST.number().into(),
@@ -205,24 +206,25 @@ fn cluster_with_an_unfinished_restore_is_unavailable_and_not_ready() {
 
 #[test]
 fn a_restore_is_not_mistaken_for_a_lost_majority() {
-    let problems = |mut status: Status| {
+    let restoring = |mut status: Status| {
         status.counters.push(("cluster.restoring".to_owned(), 1));
         change(&mut status.groups[1], |report| report.live = 1);
-        judge(&view_of([status])).problems
+        view_of([status])
     };
+    let problems = |status| judge(&restoring(status)).problems;
     assert_eq!(problems(status_of(1)), ["partition 1: being prepared for the restore", RESTORING]);
     let mut status = status_of(1);
     status.nodes[1..].iter_mut().for_each(|row| row.up = false);
     assert!(problems(status)[0].ends_with("see `haystackctl recover`"));
-    let mut status = status_of(1);
-    status.counters.extend(Condition { vacant: 1, ..Condition::healthy(Level::OLDEST) }.to_counters(node(2)));
-    assert!(problems(status)[0].ends_with("see `haystackctl recover`"));
+    let mut view = restoring(status_of(1));
+    about(&mut view, 2).condition = Some(Condition { vacant: 1, ..Condition::healthy(Level::OLDEST) });
+    assert!(judge(&view).problems[0].ends_with("see `haystackctl recover`"));
 }
 
 #[test]
 fn a_small_disk_is_a_warning_whose_remedy_ends_it() {
     let mut view = view_of([status_of(1)]);
-    let details = view.details.get_mut(&view.base.node).unwrap().nodes.get_mut(&node(2)).unwrap();
+    let details = about(&mut view, 2);
     details.memory = Some(MemoryUsage { used: 0, limit: 1 << 30 });
     details.disk_shortfall = DiskShortfall::of(2 << 30, 1 << 30);
     assert_eq!(judge(&view).health, Health::Ok);

@@ -2,7 +2,7 @@ use haystack_wire::message::admin::NodeStatus;
 use haystack_wire::message::health::{Concern, Finding};
 
 use super::*;
-use crate::fixtures::{durable, node, status_of, view_of, without};
+use crate::fixtures::{about, durable, node, status_of, view_of, without};
 
 /// A node for each letter, of which the first three have the replicas. `-` stands for no zone.
 fn zoned(zones: &str) -> Status {
@@ -21,9 +21,12 @@ fn zoned(zones: &str) -> Status {
 
 /// The zones whose loss stops service, in capitals if it also loses data. The metrics must agree.
 fn critical(status: Status) -> String {
-    let view = view_of([status.clone()]);
-    assert_eq!(losses(&view), losses_without_reports(status, view.base_details().clone()));
-    let critical = losses(&view).into_iter().filter(|loss| loss.stops_service);
+    critical_in(&view_of([status]))
+}
+
+fn critical_in(view: &View) -> String {
+    assert_eq!(losses(view), losses_without_reports(view.base.clone(), view.base_details().clone()));
+    let critical = losses(view).into_iter().filter(|loss| loss.stops_service);
     critical.map(|loss| if loss.loses_data { loss.zone.to_uppercase() } else { loss.zone }).collect()
 }
 
@@ -42,9 +45,9 @@ fn a_zone_that_may_hold_a_majority_is_critical() {
 fn a_replica_that_is_down_or_lags_makes_the_other_zones_critical() {
     assert_eq!(critical(durable(without(zoned("abc"), 3), &[1, 2, 3])), "ab");
     assert_eq!(critical(durable(without(zoned("abc"), 3), &[])), "AB");
-    let mut lagging = zoned("abc");
-    lagging.counters.push(Finding { concern: Concern::Lag, amount: 60 }.to_counter(node(3)));
-    assert_eq!(critical(lagging), "ab");
+    let mut lagging = view_of([zoned("abc")]);
+    about(&mut lagging, 3).findings.push(Finding { concern: Concern::Lag, amount: 60 });
+    assert_eq!(critical_in(&lagging), "ab");
 }
 
 #[test]

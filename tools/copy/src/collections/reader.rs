@@ -137,7 +137,7 @@ fn fetch_heads(
     })
 }
 
-/// The dates of those keys whose expiry was set as one. This needs feature level 5.
+/// The dates of those keys whose expiry was set as one.
 pub(crate) fn dates(connection: &mut Connection, keys: &[Bytes]) -> Result<HashMap<Bytes, Date>, Error> {
     let mut dates = HashMap::new();
     for keys in batches(keys, Bytes::len) {
@@ -155,7 +155,7 @@ pub(crate) fn dates(connection: &mut Connection, keys: &[Bytes]) -> Result<HashM
 pub fn type_of(connection: &mut Connection, key: &Bytes) -> Result<Option<Type>, Error> {
     match inspect(connection, key) {
         Ok(State::Collection(_, excerpt)) => Ok(Some(excerpt.head.kind)),
-        // A daemon that does not know the request has no collections.
+        // A cluster at a level that refuses the request has no collections.
         Ok(_) | Err(Error::Refused(Refusal::Malformed)) => Ok(None),
         Err(error) => Err(error),
     }

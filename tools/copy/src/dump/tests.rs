@@ -95,8 +95,14 @@ fn all_pages_of_all_partitions_are_written() {
     for json in [false, true] {
         let mut out = Vec::new();
         let mut tally = Tally::default();
-        write_all(&store.parts, &mut |asked| store.answer(asked), json, &mut out, &mut tally, |_| {})
-            .unwrap();
+        write_all(
+            &store.parts,
+            &mut |asked| store.answer(asked),
+            Output::new(&mut out, json),
+            &mut tally,
+            |_| {},
+        )
+        .unwrap();
         assert_eq!(records(&out), all(&store));
         assert_eq!((tally.parts, tally.keys), (4, 600));
     }
@@ -125,7 +131,7 @@ fn no_key_is_skipped_or_repeated_when_partitions_split_during_a_dump() {
         }
         store.answer(question)
     };
-    write_all(&parts, &mut ask, false, &mut out, &mut tally, |_| {}).unwrap();
+    write_all(&parts, &mut ask, Output::new(&mut out, false), &mut tally, |_| {}).unwrap();
     assert_eq!(records(&out), all(&store));
     assert_eq!((tally.parts, tally.keys), (7, 600));
 }
@@ -158,7 +164,8 @@ fn a_dump_fails_if_a_new_partition_extends_beyond_the_slot_range_being_read() {
     let parts = store.parts.clone();
     store.parts = vec![SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }];
     let mut ask = |asked| store.answer(asked);
-    let ended = write_all(&parts, &mut ask, false, &mut Vec::new(), &mut Tally::default(), |_| {});
+    let ended =
+        write_all(&parts, &mut ask, Output::new(&mut Vec::new(), false), &mut Tally::default(), |_| {});
     assert!(matches!(ended, Err(Ended::Cluster(part, Error::Protocol(_))) if part == parts[0]), "{ended:?}");
 }
 
@@ -171,7 +178,8 @@ fn a_failed_dump_reports_the_unreadable_slots() {
         Asked::Page(slots, _) if slots == store.parts[1] => Err(Error::Timeout(Wait::Answer(GroupId(2)))),
         asked => store.answer(asked),
     };
-    let ended = write_all(&store.parts, &mut ask, false, &mut out, &mut tally, |_| {}).unwrap_err();
+    let ended =
+        write_all(&store.parts, &mut ask, Output::new(&mut out, false), &mut tally, |_| {}).unwrap_err();
     assert!(matches!(ended, Ended::Cluster(part, Error::Timeout(_)) if part == store.parts[1]), "{ended:?}");
     assert_eq!(tally.parts, 1);
 }
@@ -190,8 +198,14 @@ fn a_closed_pipe_is_not_an_error_but_a_full_disk_is() {
     let store = store(1);
     let end = |kind| {
         let mut ask = |asked| store.answer(asked);
-        write_all(&store.parts, &mut ask, false, &mut Broken(kind), &mut Tally::default(), |_| {})
-            .unwrap_err()
+        write_all(
+            &store.parts,
+            &mut ask,
+            Output::new(&mut Broken(kind), false),
+            &mut Tally::default(),
+            |_| {},
+        )
+        .unwrap_err()
     };
     assert!(matches!(end(io::ErrorKind::BrokenPipe), Ended::PipeClosed));
     assert!(matches!(end(io::ErrorKind::StorageFull), Ended::Output(_)));
@@ -201,6 +215,7 @@ fn a_closed_pipe_is_not_an_error_but_a_full_disk_is() {
 fn an_empty_page_that_claims_more_keys_fails_the_dump() {
     let mut ask = |_| Ok(Told::Page(Page { more: true, ..Page::default() }));
     let parts = store(1).parts;
-    let ended = write_all(&parts, &mut ask, false, &mut Vec::new(), &mut Tally::default(), |_| {});
+    let ended =
+        write_all(&parts, &mut ask, Output::new(&mut Vec::new(), false), &mut Tally::default(), |_| {});
     assert!(matches!(ended, Err(Ended::Cluster(_, Error::Protocol(_)))), "{ended:?}");
 }

@@ -131,7 +131,7 @@ fn json_lines_of_a_dump_have_the_documented_shape() {
     use haystack_client::{GroupId, LogIndex};
     let at = Version { group: GroupId(3), index: LogIndex(17) };
     let mut out = Vec::new();
-    write_json(&record(b"a\tb", b"\xff"), at, &mut out);
+    write_json(&record(b"a\tb", b"\xff"), Naming::Databases, at, &mut out);
     assert_eq!(out, b"{\"key\":\"a\\tb\",\"value_b64\":\"/w==\",\"version\":\"3.17\"}\n");
     assert_eq!(good(&out), [record(b"a\tb", b"\xff")]);
 }
@@ -183,7 +183,7 @@ proptest! {
         let at = Version { group: haystack_client::GroupId(1), index: haystack_client::LogIndex(2) };
         for (key, value) in &pairs {
             write(&record(key, value), &mut plain);
-            write_json(&record(key, value), at, &mut json);
+            write_json(&record(key, value), Naming::Databases, at, &mut json);
         }
         let expected: Vec<Record> = pairs.iter().map(|(key, value)| record(key, value)).collect();
         prop_assert_eq!(good(&plain), expected.clone());
@@ -202,5 +202,19 @@ proptest! {
     #[test]
     fn a_parsed_line_round_trips_through_dump(text in prop::collection::vec(bytes(), 0..9)) {
         fuzz::lines(&text.concat());
+    }
+}
+
+#[test]
+fn a_reserved_prefix_is_part_of_the_name_until_the_level_reserves_it() {
+    let record = Record::string("{haystack.db01.fa}k".into(), "v".into());
+    for (naming, expected) in [
+        (Naming::Databases, "{\"key\":\"k\",\"db\":1,\"value\":\"v\"}"),
+        (Naming::Verbatim, "{haystack.db01.fa}k\tv"),
+    ] {
+        let mut line = Vec::new();
+        DumpWriter { naming, ..DumpWriter::default() }.write(&record, &mut line);
+        assert_eq!(str::from_utf8(&line).unwrap().trim_end(), expected);
+        assert_eq!(parse(expected.as_bytes()), Ok(Some(record.clone())));
     }
 }

@@ -240,7 +240,6 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
             Outcome::NotSent => self.note_first_missing(all.first_line),
             Outcome::Failed(error) => {
                 self.report.missing += all.lines;
-                self.report.stopped_at_collection |= record.part.is_some();
                 self.note_first_missing(all.first_line);
                 self.stop(number, error);
             }

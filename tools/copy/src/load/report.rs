@@ -54,9 +54,6 @@ pub(crate) struct Report {
     /// Why the load stopped early.
     #[serde(skip)]
     pub(crate) stop: Option<Stop>,
-    /// Whether the load stopped because the cluster did not take a collection.
-    #[serde(skip)]
-    pub(crate) stopped_at_collection: bool,
     /// Whether a signal ended the load.
     #[serde(skip)]
     pub(crate) is_interrupted: bool,

@@ -39,19 +39,12 @@ pub(super) struct Batch {
     pub(super) problems: Vec<(Bytes, Problem)>,
 }
 
-/// What the cluster can hold.
-#[derive(Clone, Copy)]
-pub(super) struct Limits {
-    pub(super) value_bytes: usize,
-    pub(super) allows_groups: bool,
-    pub(super) allows_dates: bool,
-}
-
 #[derive(Clone, Copy)]
 pub(super) struct Reader {
     /// The database that gets the keys.
     pub(super) database: Database,
-    pub(super) limits: Limits,
+    /// The length of the longest value that the cluster can hold.
+    pub(super) value_limit: usize,
     pub(super) origin: Instant,
     /// Whether to read only streams, and of them only the IDs and consumer groups.
     pub(super) skips_entries: bool,
@@ -105,9 +98,7 @@ impl Reader {
             if has_field_expiry {
                 find_field_expiry(server, &mut batch)?;
             }
-            if self.limits.allows_dates {
-                self.find_dates(server, &mut batch.records)?;
-            }
+            self.find_dates(server, &mut batch.records)?;
             visit(std::mem::take(&mut batch))?;
             if pending.is_empty() {
                 return Ok(());
@@ -167,9 +158,6 @@ impl Reader {
             if self.skips_entries {
                 key.skip_entries();
             }
-            if !self.limits.allows_groups && key.groups.take().is_some() {
-                batch.problems.push((self.database.key(&key.name), Cause::ConsumerGroups.into()));
-            }
             let sized = sized.and_then(|()| self.check_size(key.kind.map_or(key.bytes as usize, |_| 0)));
             sized.map_err(|problem| batch.problems.push((self.database.key(&key.name), problem))).is_ok()
         });
@@ -201,7 +189,7 @@ impl Reader {
     }
 
     fn check_size(&self, bytes: usize) -> Result<(), Problem> {
-        let limit = self.limits.value_bytes;
+        let limit = self.value_limit;
         if bytes <= limit {
             Ok(())
         } else {
@@ -449,8 +437,8 @@ mod tests {
 
     #[test]
     fn a_module_type_is_reported_by_its_name() {
-        let limits = Limits { value_bytes: 1, allows_groups: true, allows_dates: true };
-        let reader = Reader { database: Database::default(), limits, origin: now(), skips_entries: false };
+        let reader =
+            Reader { database: Database::default(), value_limit: 1, origin: now(), skips_entries: false };
         let problem = reader.classify(&"key".into(), Value::SimpleString("ReJSON-RL".into())).err();
         assert_eq!(problem, Some(Cause::Module.with("ReJSON-RL")));
     }

@@ -64,7 +64,7 @@ impl Cause {
             ),
             Self::TooLarge => (
                 "too_large",
-                "NOT copied: a value is too large. Raise `value_limit` on all nodes, to at most 64 MiB (1.5 MiB before `haystackctl upgrade finalize`), or shorten the value",
+                "NOT copied: a value is too large. Raise `value_limit` on all nodes, to at most 64 MiB, or shorten the value",
             ),
             Self::Module => (
                 "module_type",
@@ -107,8 +107,7 @@ impl Cause {
             ),
             Self::ConsumerGroups => (
                 "consumer_groups",
-                "copied WITHOUT consumer groups. Shorten any name above 1000 bytes, or run `haystackctl upgrade finalize` \
-                 if the feature level is below 5. Then import again with --overwrite",
+                "copied WITHOUT consumer groups. Shorten any name above 1000 bytes, and import again with --overwrite",
             ),
             Self::FieldExpiry => (
                 "field_expiry",

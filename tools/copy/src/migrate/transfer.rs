@@ -17,7 +17,7 @@ use super::databases::Size;
 use super::digest::{Digest, EXPIRY_TOLERANCE_MS, difference};
 use super::direction::Direction;
 use super::evictions::{ClusterEvictions, RedisEvictions};
-use super::keys::{Batch, Limits, Reader};
+use super::keys::{Batch, Reader};
 use super::remote::Shard;
 use super::report::{Cause, Report};
 use super::server::{Presence, Server};
@@ -48,7 +48,7 @@ pub(super) struct Transfer<'a> {
     client: BlockingClient,
     writer: Writer,
     evictions: ClusterEvictions,
-    limits: Limits,
+    value_limit: usize,
     start: Instant,
     meter: Meter,
     /// What the meter shows instead of the counts.
@@ -62,7 +62,7 @@ impl<'a> Transfer<'a> {
     pub(super) fn new(
         direction: Direction,
         asked: &'a Migration,
-        limits: Limits,
+        value_limit: usize,
         context: &'a Context,
     ) -> Result<Self, Failure> {
         let mode = if asked.overwrite || asked.mirror || asked.follow { Mode::Overwrite } else { Mode::Keep };
@@ -76,7 +76,7 @@ impl<'a> Transfer<'a> {
             client: context.client()?,
             writer: Writer::new(mode),
             evictions: ClusterEvictions::begin(context)?,
-            limits,
+            value_limit,
             start: now(),
             meter: Meter::new(),
             status: None,
@@ -116,7 +116,7 @@ impl<'a> Transfer<'a> {
     }
 
     const fn reader(&self, database: Database) -> Reader {
-        Reader { database, limits: self.limits, origin: self.start, skips_entries: false }
+        Reader { database, value_limit: self.value_limit, origin: self.start, skips_entries: false }
     }
 
     /// Pairs Redis's databases with the cluster's, where there is one.
@@ -296,7 +296,7 @@ fn read_timed(
     keys: &[Bytes],
     visit: Visit<'_>,
 ) -> Result<(), ReadError> {
-    let dates = reader::dates(connection, if redis.limits.allows_dates { keys } else { &[] })?;
+    let dates = reader::dates(connection, keys)?;
     reader::read(connection, keys, &mut |record, version| {
         let date = record.ttl_ms.and_then(|_| dates.get(&record.key).copied());
         // The cluster may keep a key beyond its date, but Redis will not.

@@ -14,7 +14,7 @@ pub(super) const SKEW_MAX_MS: u64 = 60_000;
 
 /// Clock readings in milliseconds since 1970.
 pub struct Clocks<'a> {
-    /// Each node's clock reading and name. Nodes of earlier releases do not report their clocks.
+    /// Each node's clock reading and name.
     nodes: Vec<(u64, &'a str)>,
     local: u64,
     tolerance: u64,

@@ -41,7 +41,6 @@ pub(super) struct Tally {
     pub(super) refused: Option<(Bytes, String)>,
     /// The first failure that is not specific to a record. No write begins after it.
     pub(super) stop: Option<Error>,
-    pub(super) stopped_at_collection: bool,
     /// Why the backup could not be read to its end.
     pub(super) defect: Option<Failure>,
     /// Whether every record was written, or left out on purpose.
@@ -114,10 +113,7 @@ impl<'a> Merge<'a> {
     fn mark_queues(&mut self, backup: &[u8], queues: &[Bytes]) {
         match Queues::mark(self.connection, backup, queues) {
             Ok(queues) => self.queues = queues,
-            Err(error) => {
-                self.tally.stop = Some(error);
-                self.tally.stopped_at_collection = true;
-            }
+            Err(error) => self.tally.stop = Some(error),
         }
     }
 
@@ -184,7 +180,6 @@ impl<'a> Merge<'a> {
             Outcome::Invalid(reason) => _ = tally.refused.get_or_insert((record.key, reason)),
             Outcome::Oversized(error) => _ = tally.refused.get_or_insert((record.key, error.to_string())),
             Outcome::Failed(error) | Outcome::Unknown(_, error) => {
-                tally.stopped_at_collection |= record.part.is_some();
                 tally.stop.get_or_insert(error);
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use bytes::Bytes;
-use haystack_client::{AdminTarget, ClientError, Connection, Error, Refusal};
+use haystack_client::{AdminTarget, Connection};
 use haystack_status::json;
 use haystack_wire::internal::claimed_queue;
 use schemars::JsonSchema;
@@ -17,7 +17,6 @@ use super::selection::{ExpiryJson, Selection};
 use super::suffix::Suffix;
 use crate::backup::{BackupJson, Source, Summary, shape};
 use crate::clock::{now, unix_ms};
-use crate::collections::NEEDS_LEVEL;
 use crate::context::{Context, confirm, say};
 use crate::failure::{ErrorJson, Exit, Failure};
 use crate::output::{self, count, quoted, quoted_key};
@@ -254,12 +253,6 @@ fn cause(tally: &Tally, context: &Context) -> Failure {
         return Failure::new(defect.exit, &defect.message);
     }
     match (&tally.stop, &tally.refused) {
-        (Some(Error::Refused(Refusal::Malformed)), _) if tally.stopped_at_collection => {
-            Failure::new(Exit::Refused, NEEDS_LEVEL)
-        }
-        (Some(Error::Refused(Refusal::Malformed)), _) => {
-            context.client_failure(&ClientError::FeatureLevel, true)
-        }
         (Some(error), _) => context.failure(error, true),
         (None, Some((key, reason))) => Failure::new(Exit::Refused, reason).prefixed(&quoted_key(key)),
         (None, None) => Failure::new(Exit::No, "interrupted"),

@@ -119,7 +119,8 @@ impl Claims {
         let mut after = None;
         loop {
             let (entries, more) = next_page(connection, &mut after, query)?;
-            let keys = entries.iter().map(|entry| &entry.listed.key);
+            // A string with such a name is a user's, from before the prefix was reserved.
+            let keys = entries.iter().filter(|entry| entry.kind.is_some()).map(|entry| &entry.listed.key);
             for (key, queue) in keys.filter_map(|key| Some((key, claimed_queue(key)?))) {
                 self.existing.entry(queue.to_vec()).or_default().push(key.clone());
             }

@@ -30,7 +30,7 @@ const PUT_ATTEMPTS_MAX: u32 = 16;
 /// The same for a transaction, which is also retried after timeouts during which nothing was written.
 const TRANSACTION_ATTEMPTS_MAX: u32 = 4;
 
-/// Plain requests work at every feature level, but cannot set a time to live.
+/// Plain requests cannot set a time to live.
 pub(crate) enum Request {
     Plain(Operation),
     Data(data::Request),

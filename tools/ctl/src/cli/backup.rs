@@ -8,7 +8,7 @@ use structopt::StructOpt;
 use super::Options;
 
 const HELP: &str = "CONSISTENCY:
-    A backup holds all keys as they were at one instant, with whole transactions. That needs feature level 4 and a key
+    A backup holds all keys as they were at one instant, with whole transactions. That needs a key
     with the rights `r` and `a`, and delays writes for about one round trip. Attempts that splits, moves or failures
     interrupt are retried for 90 s. If a consistent backup is not possible, `backup` warns and reads the keys page by
     page, without a common instant

@@ -21,7 +21,7 @@ EXISTING KEYS:
     the new name of such a key exists with other contents
 
 REHEARSALS:
-    A restored cluster keeps its scheduled backups out of the original's storage, and does not run the original's `copy`.
+    A restored cluster writes its scheduled backups to the subdirectory `.isolated`, and runs no `copy` command.
     If it replaces the original, run `haystackctl config set backup_isolation no`
 
 TIMEOUT:

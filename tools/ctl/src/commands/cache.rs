@@ -1,7 +1,6 @@
 //! `cache`: changes and lists the cache rules (docs/operations/applications.md#caches).
 
 use haystack_status::caches;
-use haystack_wire::level::Feature;
 use haystack_wire::message::caches::{CacheRule, Policy, Scope};
 use haystack_wire::message::shared::Change;
 use schemars::JsonSchema;
@@ -59,7 +58,7 @@ pub(super) struct RuleChangeJson {
 }
 
 fn change(scope: Scope, policy: Option<Policy>, context: &Context) -> Result<Exit, Failure> {
-    let (mut editor, view) = Editor::open_with_view(context, Feature::Caches)?;
+    let (mut editor, view) = Editor::open_with_view(context)?;
     let rules = caches::rules(&view);
     // The answering daemon may not know of a rule yet, so even a removal that seems needless goes to the coordinator.
     editor.change_with(|_, _, _| Ok(Some(Change::Cache { scope: scope.clone(), policy })))?;

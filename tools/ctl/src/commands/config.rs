@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use haystack_client::{AdminTarget, Connection};
 use haystack_status::View;
-use haystack_wire::level::Feature;
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::plan::{Order, Settings};
 use haystack_wire::message::shared::{Change, Summary};
 
-use super::ask::{self, Accepted};
+use super::ask;
 use super::orders::warn_of_zones;
-use super::shared::{self, CATCHES_UP, Editor};
+use super::shared::{CATCHES_UP, Editor};
 use super::status::connect_founded;
 use crate::cli::{Config, ConfigCommand};
 use crate::context::{Context, say};
@@ -34,7 +33,7 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
             let setting = asked.key.as_deref().map(settings::find).transpose()?;
             let records = read(context)?;
             if !context.json {
-                let one = |it: &Setting| it.format(&it.get(&records).unwrap_or_else(|| it.initial()));
+                let one = |it: &Setting| it.format(&it.get(&records));
                 output::line(setting.map_or_else(|| records.to_text(), one).trim_end())?;
             }
             Vec::from_iter(records.values())
@@ -71,7 +70,6 @@ pub(crate) fn read(context: &Context) -> Result<Records, Failure> {
 pub(crate) fn set(setting: &Setting, new: &Value, context: &Context) -> Result<Records, Failure> {
     let (mut connection, view) = connect_founded(context)?;
     let before = newest(&mut connection, &view, context)?;
-    check_support(setting, &before, &view)?;
     let name = setting.name;
     let text = setting.format(new);
     let value = new.number();
@@ -88,10 +86,10 @@ pub(crate) fn set(setting: &Setting, new: &Value, context: &Context) -> Result<R
         Home::MemoryLimit => set_memory_limit(connection, &view, value, context)?,
         Home::PreferredZones => set_preferred_zones(connection, &view, new.zones(), context)?,
         Home::Named => {
-            let mut editor = Editor::over(connection, &view, context)?;
+            let mut editor = Editor::over(connection, &view, context);
             editor.change_with(|_, _, _| Ok(Some(Change::Setting { name: name.to_owned(), value })))?;
             editor.confirm(CATCHES_UP);
-            "it applies to the whole cluster, from the next run of the scheduled backup".to_owned()
+            "it applies to the whole cluster".to_owned()
         }
     };
     say(&format!("{name} is {text}: {effect}"));
@@ -101,14 +99,13 @@ pub(crate) fn set(setting: &Setting, new: &Value, context: &Context) -> Result<R
 /// Returns the coordinator's current settings.
 fn newest(connection: &mut Connection, view: &View, context: &Context) -> Result<Records, Failure> {
     let map = ask::settings(connection, view.admin_target()).map_err(|denial| denial.failure(context))?;
-    let has_zones =
-        view.condition(Some(view.base.node)).is_some_and(|it| it.supported.has(Feature::PreferredZones));
+    let details = view.base_details();
     Ok(Records {
-        zones: has_zones.then(|| view.base_details().preferred_zones.clone()),
+        zones: details.preferred_zones.clone(),
         map,
-        mode: newest_mode(connection, view),
-        shared: Summary::from_status(&view.base),
-        named: view.base_details().settings.clone(),
+        mode: newest_mode(connection, view).unwrap_or_default(),
+        shared: Summary::from_status(&view.base).unwrap_or_default(),
+        named: details.settings.clone().unwrap_or_default(),
     })
 }
 
@@ -124,21 +121,9 @@ fn newest_mode(connection: &mut Connection, view: &View) -> Option<ClusterMode> 
     status.map_or(Some(known), |status| ClusterMode::settings_from_status(&status))
 }
 
-/// Refuses a change that the connected daemon could not read, and so would not answer.
-fn check_support(setting: &Setting, records: &Records, view: &View) -> Result<(), Failure> {
-    let level = setting.level;
-    if setting.get(records).is_some()
-        && view.condition(Some(view.base.node)).is_none_or(|it| it.supported.includes(level))
-    {
-        return Ok(());
-    }
-    let remedy = "upgrade all nodes, and run `haystackctl upgrade finalize`";
-    Err(ask::refused(&format!("this setting needs feature level {level}: {remedy}")))
-}
-
 /// Changes the settings in the partition map, which were `before`, and describes the effect.
 fn change_map(
-    mut connection: Connection,
+    connection: Connection,
     view: &View,
     before: Settings,
     change: impl Fn(&mut Settings),
@@ -149,18 +134,10 @@ fn change_map(
         settings
     };
     warn_of_zones(view, &Order::Set(changed(before)));
-    if shared::is_supported(view) {
-        Editor::over(connection, view, context)?.change_with(|connection, target, _| {
-            let expected = ask::settings(connection, target).map_err(|denial| denial.failure(context))?;
-            Ok(Some(Change::Settings { expected, new: changed(expected) }))
-        })?;
-    } else {
-        // An earlier feature level can only replace all settings, whatever they are by then.
-        let taken = ask::order(&mut connection, view.admin_target(), Order::Set(changed(before)), false);
-        if let Accepted::Done(next) = taken.map_err(|denial| denial.failure_of_order(context))? {
-            return Ok(next);
-        }
-    }
+    Editor::over(connection, view, context).change_with(|connection, target, _| {
+        let expected = ask::settings(connection, target).map_err(|denial| denial.failure(context))?;
+        Ok(Some(Change::Settings { expected, new: changed(expected) }))
+    })?;
     Ok("the settings are in effect".to_owned())
 }
 
@@ -183,7 +160,7 @@ fn set_memory_limit(
             return Err(ask::refused(&format!("{} already stores {used}: {remedy}", node.name)));
         }
     }
-    let mut editor = Editor::over(connection, view, context)?;
+    let mut editor = Editor::over(connection, view, context);
     editor.change_with(|_, _, _| Ok(Some(Change::MemoryLimit(limit))))?;
     editor.confirm(CATCHES_UP);
     let effect = match limit {
@@ -223,7 +200,7 @@ fn set_preferred_zones(
              acknowledged writes"
         ));
     }
-    let mut editor = Editor::over(connection, view, context)?;
+    let mut editor = Editor::over(connection, view, context);
     editor.change_with(|_, _, _| Ok(Some(Change::PreferredZones(zones.to_vec()))))?;
     editor.confirm(CATCHES_UP);
     Ok(match zones.first() {

@@ -29,6 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// If no daemon answers at the start, or standard output cannot be written.
 pub(crate) fn events(asked: &Events, context: &Context) -> Result<Exit, Failure> {
     let stop = on_interrupt()?;
+    context.check_daemon()?;
     let mut source = Live { connection: context.open_for_status()?, start: now() };
     source.connection.set_timeout(context.timeout);
     let mut follower = Follower::new(asked.from);
@@ -51,6 +52,7 @@ pub(crate) fn events(asked: &Events, context: &Context) -> Result<Exit, Failure>
 /// # Errors
 /// If no daemon answers.
 pub(super) fn retained(context: &Context, edit: fn(Action) -> Action) -> Result<String, Failure> {
+    context.check_daemon()?;
     let mut source = Live { connection: context.open_for_status()?, start: now() };
     source.connection.set_timeout(context.timeout);
     let mut follower = Follower::new(0);
@@ -124,8 +126,7 @@ impl Source for Live {
     }
 
     fn actions(&mut self, node: NodeId, from: u64) -> Vec<ActionRecord> {
-        let can_tell = self.connection.details_of(node).is_some();
-        can_tell.then(|| self.connection.read_actions(node, from).ok()).flatten().unwrap_or_default()
+        self.connection.read_actions(node, from).unwrap_or_default()
     }
 
     fn elapsed(&self) -> Duration {

@@ -15,6 +15,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::each::{ask_each, status_of_each};
+use super::shared::Editor;
 use crate::cli::Found;
 use crate::clock::Limit;
 use crate::context::{self, Context, say};
@@ -80,6 +81,10 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
         )?;
     }
     let limit = Limit::of(left);
+    if asked.without_restore {
+        // Hosts that were set up for a restore probably have the `backup.conf` of the original cluster.
+        Editor::open(context)?.change(|reading| Ok(reading.shared.inherit()))?;
+    }
     let mut said: Vec<Response> =
         vec![Response::Silent(silence(&Error::Unreachable(Wait::Connection))); addresses.len()];
     let request: fn(&mut Connection, _) -> _ = if asked.without_restore {

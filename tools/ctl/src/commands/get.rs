@@ -50,7 +50,7 @@ pub(crate) fn get(asked: &Get, context: &Context) -> Result<Exit, Failure> {
         match read {
             Ok(()) if is_collection => return Ok(Exit::Done),
             Ok(()) => found = string,
-            // A daemon that does not know the request has no collections.
+            // A cluster at a level that refuses the request has no collections.
             Err(ReadError::Cluster(Error::Refused(Refusal::Malformed))) => {}
             Err(ReadError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
                 return Ok(Exit::Done);

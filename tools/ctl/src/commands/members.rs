@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::each::status_of_each;
-use super::status::{View, ask_one};
+use super::status::{View, ask_one, checked};
 use crate::clock::Limit;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
@@ -24,7 +24,7 @@ const CONCURRENCY_MAX: usize = 32;
 /// # Errors
 /// If no daemon answers.
 pub(crate) fn members(context: &Context) -> Result<Exit, Failure> {
-    let mut view = ask_one(context)?;
+    let mut view = checked(ask_one(context)?, context)?;
     ask_for_versions(&mut view, context);
     context.print(&text(&view), &shape(&view))?;
     Ok(Exit::Done)

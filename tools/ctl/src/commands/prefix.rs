@@ -128,7 +128,6 @@ fn announce(prefix: Bytes, context: &Context) -> Option<()> {
     let mut connection = context.open_for_status().ok()?;
     connection.set_timeout(context.timeout.min(ANNOUNCE_TIMEOUT));
     let node = connection.status().ok()?.node;
-    connection.details_of(node)?;
     connection.deletes_prefix(node, prefix.slice(..prefix.len().min(KEY_LIMIT))).ok().map(drop)
 }
 

@@ -12,7 +12,7 @@ use haystack_wire::message::admin::{NodeStatus, ReplicaReport};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::status::{View, can_return, group_name, is_restoring, look};
+use super::status::{View, can_return, checked, group_name, is_restoring, look};
 use crate::cli::Recover;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -77,7 +77,7 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
     }
     let mut connection = context.open_for_status()?;
     let seen = |connection: &mut Connection| {
-        look(connection, context.timeout).map_err(|error| context.failure(&error, false))
+        checked(look(connection, context.timeout).map_err(|error| context.failure(&error, false))?, context)
     };
     let view = seen(&mut connection)?;
     view.founded()?;
@@ -181,9 +181,8 @@ fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Op
     let admitted = view.members().filter(|row| row.reported).filter_map(|row| row.node);
     // During a restore, prefer the nodes that held the group's replicas. The restore may have started a new history
     // that only they know of, because the partition map does not record it yet.
-    let knows_less = |node: &NodeId| {
-        is_restoring(view) == Some(true) && group.replicas.iter().all(|replica| replica.node != *node)
-    };
+    let knows_less =
+        |node: &NodeId| is_restoring(view) && group.replicas.iter().all(|replica| replica.node != *node);
     let any = || admitted.min_by_key(|node| (knows_less(node), *node));
     let survivor = left.first().map(|(node, _)| *node).or_else(any).unwrap_or(view.base.node);
     Some(Lost { group, left, survivor })

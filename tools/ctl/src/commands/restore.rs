@@ -21,7 +21,7 @@ mod target;
 
 use haystack_copy::backup::{BackupJson, Source, describe, shape};
 use haystack_copy::restore::{Existing, ExpiryJson, Selection, restore_prefix, write_all};
-use haystack_copy::{JOBS_RETURN, check_database, holds_claims};
+use haystack_copy::{JOBS_RETURN, holds_claims};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -53,7 +53,6 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     let selection =
         Selection::new(prefix, asked.db.given, asked.drop_expired, &source.header()?).map_err(not_begun)?;
     if is_partial {
-        check_database(asked.db.get(), context)?;
         let existing = match &asked.suffix {
             Some(suffix) => Existing::Copy(suffix),
             None if asked.overwrite => Existing::Overwrite { is_confirmed: asked.yes },
@@ -123,7 +122,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
         saved.restore_caches(context).map_err(unfinished)?;
         saved.restore_settings(context);
     }
-    let isolated = isolation::isolate(saved.as_ref(), summary.header.cluster, context).map_err(unfinished)?;
+    let isolated = isolation::isolate(summary.header.cluster, context).map_err(unfinished)?;
     target.end().map_err(|failure| {
         let message = format!(
             "all records of {name} are written, but it is unknown whether the cluster serves again: {}\nRun the same \
@@ -139,8 +138,8 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     if has_claims {
         say(JOBS_RETURN);
     }
-    if let Some(warning) = isolated {
-        say(&warning);
+    if let Some(note) = isolated {
+        say(&note);
     }
     let expiry = selection.report(expiries);
     if context.json {

@@ -1,8 +1,7 @@
 //! Reads and changes the cluster's shared configuration (docs/internals/membership.md#shared-configuration).
 
 use haystack_client::{AdminReply, AdminTarget, Connection};
-use haystack_status::{Levels, View};
-use haystack_wire::level::{Feature, Level};
+use haystack_status::View;
 use haystack_wire::message::shared::{Change, Reading};
 
 use super::ask::{Denial, ask_with, refused};
@@ -13,17 +12,11 @@ use crate::failure::Failure;
 /// What happens to a node that has missed an ordinary change.
 pub(crate) const CATCHES_UP: &str = "A node gets the change when it reaches the cluster again";
 
-/// A connection to a cluster that has a shared configuration.
+/// A connection for reading and changing the shared configuration.
 pub(crate) struct Editor {
     connection: Connection,
     target: AdminTarget,
-    level: Level,
     context: Context,
-}
-
-/// Whether the cluster's feature level has the shared configuration.
-pub(crate) fn is_supported(view: &View) -> bool {
-    Levels::current(&view.base).has(Feature::SharedConfig)
 }
 
 impl Editor {
@@ -32,29 +25,23 @@ impl Editor {
     /// # Errors
     /// If no daemon answers, or the cluster's feature level is too low.
     pub(crate) fn open(context: &Context) -> Result<Self, Failure> {
-        Ok(Self::open_with_view(context, Feature::SharedConfig)?.0)
+        Ok(Self::open_with_view(context)?.0)
     }
 
-    /// Like [`open`](Self::open), for a command that needs a feature. It also returns the cluster's status.
+    /// Like [`open`](Self::open), but also returns the cluster's status.
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub(crate) fn open_with_view(context: &Context, needed: Feature) -> Result<(Self, View), Failure> {
+    pub(crate) fn open_with_view(context: &Context) -> Result<(Self, View), Failure> {
         let (connection, view) = connect(context)?;
         view.founded()?;
-        Levels::current(&view.base).require(needed)?;
-        Ok((Self::over(connection, &view, context)?, view))
+        Ok((Self::over(connection, &view, context), view))
     }
 
     /// Like [`open`](Self::open), with the connection that has fetched `view`.
-    ///
-    /// # Errors
-    /// If the cluster's feature level is too low.
-    pub(crate) fn over(mut connection: Connection, view: &View, context: &Context) -> Result<Self, Failure> {
-        let level = Levels::current(&view.base);
-        level.require(Feature::SharedConfig)?;
+    pub(crate) fn over(mut connection: Connection, view: &View, context: &Context) -> Self {
         connection.set_timeout(context.timeout);
-        Ok(Self { connection, target: view.admin_target(), level, context: context.clone() })
+        Self { connection, target: view.admin_target(), context: context.clone() }
     }
 
     pub(crate) const fn connection(&mut self) -> &mut Connection {
@@ -89,14 +76,10 @@ impl Editor {
         &mut self,
         mut plan: impl FnMut(&mut Connection, AdminTarget, &Context) -> Result<Option<Change>, Failure>,
     ) -> Result<bool, Failure> {
-        let Self { connection, target, level, context } = self;
+        let Self { connection, target, context } = self;
         let mut planned = Ok(false);
         let reply = ask_with(connection, |connection| {
-            let change = plan(connection, *target, context).and_then(|change| {
-                // A daemon of an earlier release would drop the request without an answer.
-                change.iter().try_for_each(|change| level.require(change.feature()))?;
-                Ok(change)
-            });
+            let change = plan(connection, *target, context);
             planned = change.as_ref().map(Option::is_some).map_err(Failure::clone);
             match change {
                 Ok(Some(change)) => connection.configure(*target, change),

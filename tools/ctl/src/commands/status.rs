@@ -37,7 +37,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn status(asked: &Asked, context: &Context) -> Result<Exit, Failure> {
     let mut connection = context.open_for_status()?;
     let view = match look(&mut connection, context.timeout) {
-        Ok(view) => with_plans(view, &mut connection, context),
+        Ok(view) => with_plans(checked(view, context)?, &mut connection, context),
         Err(error) => return unseen(&context.failure(&error, false), context),
     };
     let report = judge(&view);
@@ -49,7 +49,13 @@ pub(crate) fn status(asked: &Asked, context: &Context) -> Result<Exit, Failure> 
 pub(super) fn connect(context: &Context) -> Result<(Connection, View), Failure> {
     let mut connection = context.open_for_status()?;
     let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
-    Ok((connection, view))
+    Ok((connection, checked(view, context)?))
+}
+
+/// Passes a status on, if the command can work with the daemon that sent it and with the cluster's feature level.
+pub(super) fn checked(view: View, context: &Context) -> Result<View, Failure> {
+    context.requirement.check(&view.base, view.base_details())?;
+    Ok(view)
 }
 
 /// Like [`connect`], but fails before bootstrap, and gives further requests the full timeout.
@@ -140,6 +146,9 @@ pub(crate) fn wait_ready(context: &Context) -> Result<Exit, Failure> {
     let mut told = String::new();
     loop {
         let seen = look(&mut connection, limit.left().min(POLL_TIMEOUT));
+        if let Ok(view) = &seen {
+            context.requirement.check(&view.base, view.base_details())?;
+        }
         let missing = match &seen {
             Ok(view) => haystack_status::missing(view).join("; "),
             Err(error) if error.is_cluster_conflict() => return Err(context.failure(error, false)),

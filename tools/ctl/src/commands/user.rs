@@ -6,7 +6,6 @@ use std::io::{self, IsTerminal as _};
 
 use bytes::Bytes;
 use haystack_password::Credential;
-use haystack_wire::level::Feature;
 use haystack_wire::message::shared::{Change, Reading, User, UserEntry};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -97,7 +96,7 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
         }
         UserCommand::Save(asked) => save_users(&asked.dir, context),
         UserCommand::List(_) => {
-            let (mut editor, view) = Editor::open_with_view(context, Feature::SharedConfig)?;
+            let (mut editor, view) = Editor::open_with_view(context)?;
             list(&editor.read()?, &Logins::gather(editor.connection(), &view), context)
         }
     }
@@ -121,7 +120,7 @@ fn apply(
     token: Option<String>,
     edit: &dyn Fn(Option<&User>) -> Edited,
 ) -> Result<Exit, Failure> {
-    let (mut editor, view) = Editor::open_with_view(context, Feature::SharedConfig)?;
+    let (mut editor, view) = Editor::open_with_view(context)?;
     let reading = editor.read()?;
     if let Some(old) =
         reading.shared.users_over(local_users(&reading)).into_iter().find(|user| user.name == name)

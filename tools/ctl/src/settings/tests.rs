@@ -6,16 +6,6 @@ use serde_json::json;
 use super::*;
 use crate::failure::Exit;
 
-fn initial_records() -> Records {
-    Records {
-        map: Settings::default(),
-        mode: Some(ClusterMode::default()),
-        shared: Some(Summary::default()),
-        named: Some(Vec::new()),
-        zones: Some(Vec::new()),
-    }
-}
-
 fn shown(name: &str, text: &str) -> Result<String, String> {
     let setting = find(name).unwrap();
     setting.parse(text).map(|value| setting.format(&value)).map_err(|failure| failure.message)
@@ -25,24 +15,24 @@ fn shown(name: &str, text: &str) -> Result<String, String> {
 fn every_setting_is_stored_in_its_own_field_and_shown_as_it_was_set() {
     let text = "min_replicas_for_writes = 2\nrepair_after = 90s\nmax_concurrent_repairs = 3\nsnapshot_rate = 10MiB/s\n\
                 pause_repairs = yes\nauto_split = yes\npartition_size = 3GiB\nread_lease = 300ms\nmemory_limit = 5GiB\n\
-                backup_every = never\nbackup_at = 04:30:15\nbackup_copy = no\nbackup_isolation = no\n\
+                auto_finalize = no\nbackup_every = never\nbackup_at = 04:30:15\nbackup_copy = no\nbackup_isolation = no\n\
                 preferred_zones = west,east 2\n";
-    let mut records = initial_records();
+    let mut records = Records::default();
     let mut skipped = String::new();
     for (setting, value) in parse_lines(&format!("later = 1\n{text}"), |name| skipped += name).unwrap() {
         assert_ne!(value, setting.initial(), "{}", setting.name);
         let zones = value.zones().to_vec();
         let value = value.number();
         match setting.home {
-            Home::PreferredZones => records.zones = Some(zones),
+            Home::PreferredZones => records.zones = zones,
             Home::Map { set, .. } => set(&mut records.map, value),
-            Home::Mode { change, .. } => records.mode = records.mode.map(|mode| mode.with(change(value))),
-            Home::MemoryLimit => records.shared = Some(Summary { memory_limit: value, ..Summary::default() }),
-            Home::Named => records.named.as_mut().unwrap().push((setting.name.to_owned(), value.unwrap())),
+            Home::Mode { change, .. } => records.mode = records.mode.with(change(value)),
+            Home::MemoryLimit => records.shared.memory_limit = value,
+            Home::Named => records.named.push((setting.name.to_owned(), value.unwrap())),
         }
     }
     assert_eq!((&*records.to_text(), &*skipped), (text, "later"));
-    let initial = parse_lines(&initial_records().to_text(), |name| panic!("{name}")).unwrap();
+    let initial = parse_lines(&Records::default().to_text(), |name| panic!("{name}")).unwrap();
     assert!(initial.len() == ALL.len() && initial.iter().all(|(setting, value)| *value == setting.initial()));
 }
 
@@ -92,13 +82,14 @@ fn an_unknown_setting_error_suggests_a_name_and_lists_all() {
 
 #[test]
 fn settings_json_has_the_documented_shape() {
-    let fields: BTreeMap<_, _> = initial_records().values().map(|(it, value)| it.to_json(&value)).collect();
+    let fields: BTreeMap<_, _> = Records::default().values().map(|(it, value)| it.to_json(&value)).collect();
     assert_eq!(
         to_value(&fields),
         json!({
             "min_replicas_for_writes": 1, "repair_after_ms": null, "max_concurrent_repairs": 8,
             "snapshot_rate": 0, "pause_repairs": false, "auto_split": false, "partition_size": null,
-            "read_lease_ms": null, "memory_limit": null, "backup_every_ms": null, "backup_at_ms": null,
+            "read_lease_ms": null, "memory_limit": null, "auto_finalize": null,
+            "backup_every_ms": null, "backup_at_ms": null,
             "backup_copy": null, "backup_isolation": null, "preferred_zones": null
         })
     );

@@ -13,18 +13,13 @@ use cluster::{Cluster, node};
 use haystack_fake::{Daemon, Script};
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::level::Level;
-use haystack_wire::link::Features;
 use haystack_wire::message::directory::{NodeState, Standing};
-use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::plan::{Order, PlanId, Settings};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-/// Starts a daemon that offers no link features, as the oldest release does.
 fn start<S: Script>(node: NodeId, script: Arc<Mutex<S>>) -> Daemon<S> {
-    let mut config = haystack_fake::config(node);
-    config.limits.features = Features::NONE;
-    Daemon::start(UdpSocket::bind("127.0.0.1:0").unwrap(), config, script)
+    Daemon::start(UdpSocket::bind("127.0.0.1:0").unwrap(), haystack_fake::config(node), script)
 }
 
 fn cluster() -> Daemon<Cluster> {
@@ -78,8 +73,12 @@ fn every_admin_command_sends_its_request_and_prints_the_reply() {
     for (line, order) in orders() {
         let daemon = cluster();
         let (status, out, said) = ctl(&daemon, line);
-        let what = if line.starts_with("config") { "pause_repairs is yes: " } else { "" };
-        let expected = format!("haystackctl: {what}it is taken\n");
+        let what = if line.starts_with("config") {
+            "pause_repairs is yes: the settings are in effect"
+        } else {
+            "it is taken"
+        };
+        let expected = format!("haystackctl: {what}\n");
         let (warnings, said): (Vec<_>, Vec<_>) =
             said.split_inclusive('\n').partition(|it| it.contains("no longer connect to 127.0.0.3"));
         assert_eq!((status, &*out, said.concat()), (0, "", expected), "{line}");
@@ -346,7 +345,7 @@ fn config_set_changes_one_setting_and_config_get_shows_it() {
     let (status, out, _) = ctl(&daemon, "config get");
     let all = "min_replicas_for_writes = 1\nrepair_after = 2min\nmax_concurrent_repairs = 8\nsnapshot_rate = \
                10MiB/s\npause_repairs = no\n";
-    assert_eq!((status, &*out), (0, all));
+    assert!(status == 0 && out.starts_with(all), "{out}");
     let (status, shape) = json(&daemon, "config get");
     assert_eq!(
         (status, &shape["repair_after_ms"], &shape["snapshot_rate"]),
@@ -385,13 +384,7 @@ fn status_and_partitions_show_the_open_plans() {
 /// Runs `upgrade finalize` at the oldest feature level, with nodes that support these levels.
 fn finalize_with(supported: [Level; 4]) -> (i32, String) {
     let daemon = cluster();
-    daemon.script(move |cluster| {
-        let counters = &mut cluster.status.counters;
-        counters.push(("cluster.feature_level".to_owned(), Level::OLDEST.number().into()));
-        for (number, level) in (1..).zip(supported) {
-            counters.extend(Condition::healthy(level).to_counters(node(number)));
-        }
-    });
+    daemon.script(|cluster| cluster.supported = supported);
     let (status, _, said) = ctl(&daemon, "upgrade finalize --timeout 2");
     (status, said)
 }
@@ -410,22 +403,39 @@ fn upgrade_finalize_warns_if_no_daemon_was_restarted_with_this_release() {
     assert!(said.contains("which n1, n2, n3, n4 may not.") && said.contains("restart"), "{said}");
 }
 
-/// The fake daemon drops these requests, as an earlier release does, so sending one would end in a timeout.
+/// The scripted daemon drops requests for data, so sending one would end in a timeout.
 #[test]
-fn a_command_that_needs_a_higher_level_says_so_at_once() {
-    for level in [5, 6] {
-        let daemon = cluster();
-        daemon.script(|cluster| {
-            let counters = &mut cluster.status.counters;
-            counters.push(("cluster.feature_level".to_owned(), level.into()));
-            counters.extend(
-                (1..=4).flat_map(|number| Condition::healthy(Level::new(level)).to_counters(node(number))),
-            );
-        });
-        for command in ["cache add --db 1", "cache remove --db 1", "config set backup_every 1d"] {
-            let (status, printed, said) = ctl(&daemon, command);
-            let said = printed + &said;
-            assert!(status == 3 && said.contains("needs feature level 7"), "{command}: {status}: {said}");
-        }
+fn a_daemon_of_a_release_that_is_too_old_is_refused_with_the_remedy() {
+    let daemon = cluster();
+    daemon.script(|cluster| cluster.supported[0] = Level::OLDEST.previous());
+    for line in
+        ["status", "members", "wait --ready", "events", "drain n3", "recover", "put k v", "dump", "list"]
+    {
+        let (status, _, said) = ctl(&daemon, line);
+        assert!(
+            status == 3 && said.contains("n1 runs release") && said.contains("older-releases"),
+            "{line}: {said}"
+        );
+    }
+    assert!(daemon.script(|cluster| cluster.orders.is_empty()));
+}
+
+#[test]
+fn below_the_oldest_level_nodes_can_be_operated_and_other_commands_advise_to_finalize() {
+    let daemon = cluster();
+    daemon.script(|cluster| {
+        cluster.supported = [Level::OLDEST; 4];
+        cluster
+            .status
+            .counters
+            .push(("cluster.feature_level".to_owned(), Level::OLDEST.previous().number().into()));
+    });
+    for line in ["status", "members", "rolling-check", "config get", "drain n3"] {
+        let (status, _, said) = ctl(&daemon, line);
+        assert_eq!(status, 0, "{line}: {said}");
+    }
+    for line in ["cache add --db 1", "config set backup_every 1d", "user list", "put --db 1 k v", "incr k"] {
+        let (status, _, said) = ctl(&daemon, line);
+        assert!(status == 3 && said.contains("run `haystackctl upgrade finalize`"), "{line}: {said}");
     }
 }

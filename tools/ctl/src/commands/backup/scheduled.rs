@@ -20,7 +20,6 @@ use std::time::Duration;
 use haystack_client::ClusterId;
 use haystack_copy::backup::{self, Signals, Source, Summary, describe, take};
 use haystack_status::{Omission, awaits_restore, caches};
-use haystack_wire::level::Feature;
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::ledger::{Ledger, Period};
 use haystack_wire::message::shared::{Backups, Change, SharedConfig};
@@ -34,7 +33,7 @@ use crate::cli::Backup;
 use crate::clock::unix_ms;
 use crate::commands::config;
 use crate::commands::shared::Editor;
-use crate::commands::status::{self, Levels, View};
+use crate::commands::status::{self, View};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
@@ -51,21 +50,18 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(20);
 /// If a backup was due, and is not complete, verified, copied and recorded.
 pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
     let settings = Settings::read(&asked.file);
-    let (mut editor, view) = Editor::open_with_view(context, Feature::SharedConfig)
+    let (mut editor, view) = Editor::open_with_view(context)
         .map_err(|failure| settings.as_ref().err().cloned().unwrap_or(failure))?;
     if awaits_restore(&view.base) {
         return report(context, "no backup is due while the cluster awaits its restore", None);
     }
-    let host = (Levels::current(&view.base).has(Feature::ExtendedConfig))
-        .then(|| Host::with_config(asked.config_dir(), &view));
-    let reported =
-        host.as_ref().map(|host| report_host(&mut editor, host, settings.as_ref(), &view)).transpose();
+    let host = Host::with_config(asked.config_dir(), &view);
+    let reported = report_host(&mut editor, &host, settings.as_ref(), &view);
     let mut settings = settings.inspect_err(|_| {
         drop(update(&mut editor, |shared| Some(lease::failed_to_start(&shared.backups, unix_ms()))));
     })?;
-    let shared = reported?;
-    let schedule = shared.as_ref().map_or(settings.schedule, SharedConfig::backup_schedule);
-    let Some(schedule) = schedule else {
+    let shared = reported.map_err(|failure| failure.prefixed("no backup was taken"))?;
+    let Some(schedule) = shared.backup_schedule() else {
         update(&mut editor, |shared| Some(Backups { overdue_ms: 0, ..shared.backups.clone() }))?;
         return report(context, "scheduled backups are off", None);
     };
@@ -73,8 +69,8 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
         return report(context, "scheduled backups are off on this host, but not on all", None);
     }
     let lacks_copy = settings.copy.is_empty();
-    if let (Some(shared), Some(cluster)) = (&shared, view.base.cluster) {
-        isolation::apply(&mut settings, shared, cluster, &mut editor)?;
+    if let Some(cluster) = view.base.cluster {
+        isolation::apply(&mut settings, &shared, cluster, &mut editor)?;
     }
     let now = unix_ms();
     let period = schedule.period(now);
@@ -84,10 +80,7 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
     );
     // A host that copies makes up for one that does not. One that does not takes a backup only if there is none at all.
     let current = |shared: &SharedConfig| {
-        let awaits_copy = |good_ms| {
-            has_copy
-                && host.as_ref().is_some_and(|it| it.has_uncopied(&shared.extension.ledger, good_ms, now))
-        };
+        let awaits_copy = |good_ms| has_copy && host.has_uncopied(&shared.extension.ledger, good_ms, now);
         shared.good_backup(has_copy, &live).filter(|(began_ms, _)| {
             !asked.force && !lease::is_due(*began_ms, period, now) && !awaits_copy(*began_ms)
         })
@@ -104,18 +97,15 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
         };
     }
     let omitted = if settings.includes_caches { CacheRules::default() } else { state.caches() };
-    let is_retried = !asked.force || host.is_some();
-    let run = Run { asked, settings: &settings, omitted: &omitted, period, is_retried, context };
+    let run = Run { asked, settings: &settings, omitted: &omitted, period, context };
     let (taken, finished) = with_lease(&mut editor, &mut lease, || run.take_and_copy());
     let is_copied = has_copy && finished.is_ok();
     let counts = finished.is_ok() && (is_copied || !state.requires_copy());
-    let listed = host.map_or(Ok(()), |host| {
-        let record =
-            taken.as_ref().map(|(path, summary)| host.record(summary.header.created_ms, path, is_copied));
-        let failure = finished.as_ref().err().map(|failure| host.failed(failure, unix_ms()));
-        update_ledger(&mut editor, |ledger| reports::end(ledger, record.as_ref(), failure.as_ref(), counts))
-            .map(drop)
-    });
+    let record =
+        taken.as_ref().map(|(path, summary)| host.record(summary.header.created_ms, path, is_copied));
+    let failure = finished.as_ref().err().map(|failure| host.failed(failure, unix_ms()));
+    let listed =
+        update_ledger(&mut editor, |ledger| reports::end(ledger, record.as_ref(), failure.as_ref(), counts));
     let good =
         taken.as_ref().filter(|_| counts).map(|(path, summary)| (summary.header.created_ms, place(path)));
     let released =
@@ -217,8 +207,6 @@ struct Run<'a> {
     settings: &'a Settings,
     omitted: &'a CacheRules,
     period: Period,
-    /// Whether the next run repeats a copy that fails. Only the ledger remembers that of a forced backup.
-    is_retried: bool,
     context: &'a Context,
 }
 
@@ -345,10 +333,9 @@ impl Run<'_> {
             Err(error) => error.to_string(),
         };
         Err(Failure::usage(format!(
-            "{} is intact, but `{program}` did not copy it: {problem}. Check `copy` in {}; {}",
+            "{} is intact, but `{program}` did not copy it: {problem}. Check `copy` in {}; the next run tries again",
             path.display(),
-            self.asked.file.display(),
-            if self.is_retried { "the next run tries again" } else { "then repeat this command" }
+            self.asked.file.display()
         )))
     }
 }

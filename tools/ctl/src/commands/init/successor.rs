@@ -13,7 +13,7 @@ use super::tls::{Identity, is_from_init};
 use super::users::{has_user, users_in_effect};
 use super::{layout, statements};
 use crate::backup_folder::{self, CONFIG_COPY};
-use crate::backup_settings::with_inherited_copy;
+use crate::backup_settings::as_inherited;
 use crate::cli::Init;
 use crate::context::say;
 use crate::failure::Failure;
@@ -105,12 +105,11 @@ fn config(name: &str, old: &str, founders: &[String]) -> Result<String, Failure>
 
 /// The original cluster may still be running, and copying its backups to the same place.
 fn backup_settings(old: &str) -> String {
-    let Some(marked) = with_inherited_copy(old) else { return old.to_owned() };
     say(&format!(
-        "warning: in case this is a rehearsal, the new cluster will NOT run the `copy` in the original's {BACKUP}. \
-         {END_ISOLATION} after the restore"
+        "in case this is a rehearsal, the new cluster's backups will be isolated, and NOT run `copy`. {END_ISOLATION} after \
+         the restore"
     ));
-    marked
+    as_inherited(old)
 }
 
 /// A backup may be from the middle of a key rotation, which the new cluster could not complete.

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_client::{AdminReply, Connection, GroupId, NodeId};
-use haystack_wire::level::Feature;
 use haystack_wire::message::admin::ReplicaReport;
 
 use super::target;
@@ -22,7 +21,7 @@ pub(super) struct Quarantine(BTreeMap<NodeId, Vec<ReplicaReport>>);
 
 impl Quarantine {
     /// Fetches the list of quarantined replicas from every node that has any, and warns about each node that fails. The
-    /// returned flag is true if every node whose version supports the request provided its list.
+    /// returned flag is true if every such node provided its list.
     pub(super) fn read(view: &View, connection: &mut Connection) -> (Self, bool) {
         let has_files =
             |node: &NodeId| view.condition(Some(*node)).is_some_and(|condition| condition.quarantined > 0);
@@ -44,12 +43,7 @@ impl Quarantine {
             let mut is_complete = true;
             // Nodes that have finished are asked again too, so that they keep the replicas in memory.
             found.retain(|node, reports| {
-                let is_supported = view.condition(Some(*node)).is_some_and(|condition| condition.supported.has(Feature::Quarantine));
-                let reply = match is_supported {
-                    true => connection.read_quarantine(target(view, connection, *node)),
-                    false => Ok(AdminReply::Refused("it runs version 0.1.0".to_owned())),
-                };
-                let cause = match reply {
+                let cause = match connection.read_quarantine(target(view, connection, *node)) {
                     Ok(AdminReply::Status(status)) => {
                         let replicas = status.groups.iter().flat_map(|group| &group.replicas);
                         *reports = replicas.filter_map(|replica| replica.report).collect();
@@ -68,7 +62,7 @@ impl Quarantine {
                      salvage` extracts",
                     view.name_of(*node)
                 ));
-                has_all &= !is_supported;
+                has_all = false;
                 false
             });
             if is_complete {

@@ -6,17 +6,14 @@ use haystack_copy::lines::Record;
 use haystack_copy::restore::FLIGHTS;
 use haystack_elements::{Element, elements_of};
 use haystack_wire::codec::VARINT_MAX;
-use haystack_wire::database::Database;
 use haystack_wire::layout::part::Part;
 use haystack_wire::layout::size::{Size, estimate};
-use haystack_wire::level::Feature;
 use haystack_wire::message::client::VALUE_LIMIT;
-use haystack_wire::message::data::LEVEL_3_TTL_MAX_MS;
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::rows::{Head, Index, ROW_BYTES_MAX, Type};
 use haystack_wire::slot::{SLOTS, slot_of};
 
-use crate::commands::status::{Levels, View, counter};
+use crate::commands::status::{View, counter};
 use crate::{output, units};
 
 /// The memory that a write takes until its reply is acknowledged.
@@ -54,12 +51,6 @@ impl Share {
         self.size += size;
         self.packed += packed;
     }
-
-    /// What the records count in the cluster of the daemon that sent `status`.
-    fn memory(self, status: &Status) -> u64 {
-        let is_packed = Levels::current(status).has(Feature::PackedRecords);
-        if is_packed { self.packed } else { self.size.unpacked() }
-    }
 }
 
 /// The sizes of a backup's records.
@@ -77,11 +68,6 @@ pub(super) struct Sizes {
     longest_row: Longest,
     /// The number of records with a time to live, including any that are dropped.
     pub(super) expiring: u64,
-    /// The number of records whose time to live is too long for feature level 3.
-    pub(super) long_lived: u64,
-    /// Whether the backup has collections, or keys outside database 0.
-    pub(super) is_typed: bool,
-    pub(super) has_groups: bool,
 }
 
 impl Sizes {
@@ -94,8 +80,6 @@ impl Sizes {
         self.collections += u64::from(part.as_ref().is_some_and(|part| part.offset == 0));
         if record.is_last() {
             self.expiring += u64::from(ttl_ms.is_some());
-            self.long_lived += u64::from(*ttl_ms > Some(LEVEL_3_TTL_MAX_MS));
-            self.is_typed |= part.is_some() || Database::split(key).0.number() > 0;
             let head = part.as_deref().map(head_of);
             let size = head.as_ref().map_or(Size::of_record(key.len(), value.len()), |head| {
                 Size::of_collection(key.len(), self.collections, head)
@@ -115,7 +99,6 @@ impl Sizes {
             self.last_ttl_ms = *ttl_ms;
             key[..].clone_into(&mut self.last_key);
         }
-        self.has_groups |= part.as_ref().is_some_and(|part| part.has_groups());
         let mut rows: Vec<_> = part.iter().flat_map(|part| part.stored_rows()).collect();
         rows.sort_unstable_by(|a, b| (a.index, &a.subkey).cmp(&(b.index, &b.subkey)));
         // The parts of a sorted set follow its scores, so neighbors among its names come from different log entries.
@@ -136,11 +119,11 @@ impl Sizes {
         }
     }
 
-    /// The memory that the records of each of these slots take, in the cluster of the daemon that sent `status`.
-    pub(super) fn memory(&self, slots: SlotRange, status: &Status) -> impl Iterator<Item = u64> + Clone {
+    /// The memory that the records of each of these slots take.
+    pub(super) fn memory(&self, slots: SlotRange) -> impl Iterator<Item = u64> + Clone {
         let slots =
             self.slots.get(usize::from(slots.first.0)..=usize::from(slots.last.0)).unwrap_or_default();
-        slots.iter().map(|slot| slot.memory(status))
+        slots.iter().map(|slot| slot.packed)
     }
 
     /// The further memory that a node needs while it takes a share of this size.
@@ -156,7 +139,7 @@ impl Sizes {
         let free = counter(status, "storage.free_bytes")?.saturating_sub(needed);
         let all = total(&self.slots);
         (free < all.size.bytes)
-            .then(|| (u128::from(free) * u128::from(all.memory(status)) / u128::from(all.size.bytes)) as u64)
+            .then(|| (u128::from(free) * u128::from(all.packed) / u128::from(all.size.bytes)) as u64)
     }
 
     /// Returns the reason if the daemon that sent `status` would refuse the longest value.
@@ -168,8 +151,7 @@ impl Sizes {
         let (what, Longest { bytes, key }, limit) =
             limits.into_iter().find(|(_, longest, limit)| longest.bytes > *limit)?;
         Some(format!(
-            "{what} of {} has {bytes} bytes, and {name} allows {limit}. Raise `value_limit` on all nodes. \
-             Below feature level 5, run `haystackctl upgrade finalize` first",
+            "{what} of {} has {bytes} bytes, and {name} allows {limit}. Raise `value_limit` on all nodes",
             output::quoted_key(key)
         ))
     }
@@ -188,7 +170,7 @@ impl Sizes {
             .filter_map(|slots| self.slots.get(usize::from(slots.first.0)..=usize::from(slots.last.0)))
             .flatten();
         let share = total(slots);
-        let memory = share.memory(status) + self.overhead(share.memory(status));
+        let memory = share.packed + self.overhead(share.packed);
         if let Some(usage) =
             MemoryUsage::from_status(status, status.node).filter(|usage| memory > usage.limit)
         {

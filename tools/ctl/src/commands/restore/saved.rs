@@ -2,12 +2,9 @@
 
 use std::path::Path;
 
-use haystack_wire::message::shared::{
-    BACKUP_ISOLATION, Change, InheritedCopy, Reading, SharedConfig, UserEntry,
-};
+use haystack_wire::message::shared::{BACKUP_ISOLATION, Change, Reading, SharedConfig, UserEntry};
 
 use crate::backup_folder;
-use crate::backup_settings::{Settings, destination};
 use crate::commands::config;
 use crate::commands::shared::{CATCHES_UP, Editor};
 use crate::context::{Context, say};
@@ -17,8 +14,6 @@ use crate::settings::{ALL, AUTO_SPLIT, Home, Records, Setting, Value};
 pub(super) struct Saved {
     shared: SharedConfig,
     settings: Vec<(&'static Setting, Value)>,
-    /// The `backup.conf` of the host that took the backup, if it is there.
-    taken_with: Option<Settings>,
     omission: Option<String>,
 }
 
@@ -28,16 +23,8 @@ impl Saved {
         let mut settings = backup_folder::settings(folder, &shared)?;
         let omission = backup_folder::omission(folder);
         settings.retain(|(setting, _)| is_restored(setting));
-        let taken_with = backup_folder::taken_with(folder);
         backup_folder::warn_of_changes(folder);
-        Ok(Self { shared, settings, taken_with, omission })
-    }
-
-    /// The command by which the original cluster copied its backups.
-    pub(super) fn copy(&self) -> InheritedCopy {
-        self.taken_with
-            .as_ref()
-            .map_or(InheritedCopy::ANY, |settings| InheritedCopy::of(&destination(&settings.copy)))
+        Ok(Self { shared, settings, omission })
     }
 
     /// Applies what the new cluster's files do not have already. A user that was changed there is newer, and stays.
@@ -138,7 +125,7 @@ pub(super) fn say_unrestored(saved: Option<&Saved>) {
 
 /// Gives a setting its `saved` value, unless the new cluster has one of its own. Returns whether it has changed.
 fn apply(setting: &Setting, saved: &Value, records: &Records, context: &Context) -> bool {
-    let current = setting.get(records).unwrap_or_else(|| setting.initial());
+    let current = setting.get(records);
     // A bootstrap may turn this one on, so its value shows no choice of the operator.
     if current != *saved && current != setting.initial() && setting.name != AUTO_SPLIT {
         let [own, old] = [&current, saved].map(|value| setting.format(value));

@@ -60,7 +60,7 @@ impl Splits {
         let smallest = *limits.first()?;
         let nodes = limits.len() as u64;
         let degree = u64::from(view.base.degree);
-        let all = sizes.memory(SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }, &view.base);
+        let all = sizes.memory(SlotRange { first: Slot(0), last: Slot(SLOTS - 1) });
         let total: u64 = all.clone().sum();
         // Splits cannot be undone, so make none for a backup that would still be refused. Empty partitions are spread by
         // count, which gives the smallest node an equal share.
@@ -84,13 +84,13 @@ impl Splits {
         }
         let splits = Self { size: size.max(total / PIECES_MAX), spreads };
         let mut ranges = view.partitions().filter_map(|group| group.slots);
-        (must_spread || ranges.any(|slots| splits.includes(sizes, view, slots))).then_some(splits)
+        (must_spread || ranges.any(|slots| splits.includes(sizes, slots))).then_some(splits)
     }
 
     /// Whether the partition with these slots is split. It is not if one slot has nearly all of its data.
-    pub(super) fn includes(self, sizes: &Sizes, view: &View, slots: SlotRange) -> bool {
-        let total = sizes.memory(slots, &view.base).sum::<u64>();
-        let heaviest = sizes.memory(slots, &view.base).max().unwrap_or(0);
+    pub(super) fn includes(self, sizes: &Sizes, slots: SlotRange) -> bool {
+        let total = sizes.memory(slots).sum::<u64>();
+        let heaviest = sizes.memory(slots).max().unwrap_or(0);
         total > self.size && total - heaviest >= total / 8
     }
 }

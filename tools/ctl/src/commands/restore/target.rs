@@ -9,13 +9,11 @@ use std::time::Duration;
 use haystack_client::{
     AdminReply, AdminTarget, Connection, GroupStatus, Maintenance, NodeStatus, SlotRange, Status,
 };
-use haystack_copy::NEEDS_LEVEL;
 use haystack_copy::backup::Header;
 use haystack_copy::restore::{Clocks, with_wait_advice};
 use haystack_status::awaits_restore;
 use haystack_wire::history::{TIMED_MIN, counted_at, covering, first_of};
 use haystack_wire::ids::HistoryId;
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::admin::ReplicaReport;
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::plan::Order;
@@ -75,37 +73,17 @@ impl<'a> Target<'a> {
             if !resumed && view.keys() > 0 {
                 return Err(not_empty(&format!(
                     "the cluster has {}, counting all databases and the internal keys that FLUSHALL keeps \
-                     (`haystackctl dump` shows them)", count(view.keys(), "key"))));
+                     (`haystackctl dump` shows them)",
+                    count(view.keys(), "key")
+                )));
             }
             let statuses = match target.ask_all(view) {
                 Ok(statuses) => statuses,
                 Err(pending) => return Ok(Some(pending)),
             };
             // What a node accepts depends on the level that it knows, including the length of values.
-            let current = statuses.iter().map(Levels::current).fold(Level::FIRST, Level::max);
-            if let Some(behind) = statuses.iter().find(|status| Levels::current(status) != current) {
+            if let Some(behind) = statuses.iter().find(|status| !Levels::current(status).is_served()) {
                 return Ok(Some(format!("{} has not learned of the feature level", behind.name)));
-            }
-            let (keys, detail, level) = match sizes.long_lived {
-                keys if sizes.has_groups => (keys, "", Feature::ConsumerGroups.level()),
-                keys if sizes.is_typed => (keys, "", Feature::Collections.level()),
-                0 => (sizes.expiring, "", Feature::Transactions.level()),
-                keys => (keys, " over 10 years", Feature::HigherLimits.level()),
-            };
-            if (keys > 0 || sizes.is_typed) && !current.includes(level) {
-                if sizes.is_typed {
-                    return Err(refused(NEEDS_LEVEL));
-                }
-                return Err(refused(&format!(
-                    "it has {} with a time to live{detail}, which needs feature level {level}. Upgrade all nodes, then run \
-                     `haystackctl upgrade finalize`",
-                    count(keys, "key")
-                )));
-            }
-            if !current.has(Feature::Restores) {
-                return Err(refused(
-                    "the cluster's feature level is too low. Run `haystackctl upgrade finalize`",
-                ));
             }
             splits = Splits::needed(sizes, view, &statuses).filter(|_| may_split && !resumed);
             let misfit = |status| match splits {
@@ -129,10 +107,8 @@ impl<'a> Target<'a> {
         say("splitting the partitions to fit the backup");
         let mut requests = Requests::default();
         self.wait(self.stall_timeout(), |target, view| {
-            let large = || {
-                view.partitions()
-                    .filter(|group| group.slots.is_some_and(|it| splits.includes(sizes, view, it)))
-            };
+            let large =
+                || view.partitions().filter(|group| group.slots.is_some_and(|it| splits.includes(sizes, it)));
             for group in large().filter(|group| group.leader.is_some()) {
                 if let Some(slots) = group.slots.filter(|slots| requests.is_due(now(), *slots)) {
                     match target.order(view, Order::Split { group: group.group }, false)? {
@@ -199,13 +175,7 @@ impl<'a> Target<'a> {
         if let Some(reason) = clocks.doubtful_age().filter(|_| asked.drop_expired) {
             return Err(refused(&reason));
         }
-        let is_timed = statuses.iter().any(|status| Levels::current(status).has(Feature::TimedHistories));
         match (asked.tokens_above, clocks.slow_node(header.created_ms), clocks.local_skew()) {
-            (None, ..) if !is_timed => say(&format!(
-                "warning: below feature level {}, fencing tokens may repeat those issued after an earlier restore or \
-                 forced recovery. To prevent that, restore into an upgraded cluster, or pass --tokens-above",
-                Feature::TimedHistories.level()
-            )),
             (None, Some(slow), _) => {
                 return Err(refused(&format!(
                     "{slow}, so fencing tokens and versions could repeat. Correct the wrong clock, or pass --tokens-above \
@@ -215,7 +185,7 @@ impl<'a> Target<'a> {
             (.., Some(skew)) => say(&format!("warning: {skew}. Fencing tokens follow the nodes' clocks")),
             _ => {}
         }
-        Ok(floor_above(header.history, asked.tokens_above.unwrap_or(0), is_timed))
+        Ok(floor_above(header.history, asked.tokens_above.unwrap_or(0)))
     }
 
     /// Blocks the cluster for other clients, or takes over its unfinished restore.
@@ -402,10 +372,8 @@ fn floor(status: &Status) -> Option<HistoryId> {
 }
 
 /// Returns a floor such that all later histories lie above both the backup's history and the fencing token `token`.
-/// `is_timed` says whether the cluster supports time-based history IDs.
-fn floor_above(backup: HistoryId, token: u64, is_timed: bool) -> HistoryId {
+fn floor_above(backup: HistoryId, token: u64) -> HistoryId {
     match token {
-        _ if !is_timed => counted_at(first_of(backup).max(token)),
         ..TIMED_MIN => covering(backup, counted_at(token)),
         _ => covering(backup, HistoryId(token)),
     }

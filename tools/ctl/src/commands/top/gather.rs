@@ -4,12 +4,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 use haystack_client::{AdminTarget, Connection, Error, GroupId, NodeId, NodeStatus, Refusal};
-use haystack_status::{Levels, View};
-use haystack_wire::level::Feature;
+use haystack_status::View;
 use haystack_wire::message::inspection::{Activity, Findings, KeySize, Question, RANKING_MAX};
 
 const SILENT: &str = "did not answer";
-const TOO_OLD: &str = "runs an older release";
 
 /// The answers of all nodes.
 #[derive(Debug, Default)]
@@ -34,14 +32,9 @@ struct Interview {
 
 /// The daemon through which to ask a node, or why it cannot be asked.
 fn route(view: &View, row: &NodeStatus) -> Result<AdminTarget, &'static str> {
-    let level = Levels::current(&view.base);
-    let understands =
-        |node| view.condition(node).map_or(level, |it| it.supported.max(level)).has(Feature::Inspection);
     if !row.up {
         Err(SILENT)
-    } else if !understands(row.node) {
-        Err(if row.reported { TOO_OLD } else { SILENT })
-    } else if row.reported && understands(Some(view.base.node)) {
+    } else if row.reported {
         // This host may be able to reach only that daemon.
         Ok(view.admin_target())
     } else {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use haystack_client::Connection;
 use haystack_password::Credential;
 use haystack_status::View;
-use haystack_wire::level::Feature;
 use haystack_wire::message::inspection::{Control, Findings, Question};
 use haystack_wire::message::shared::User;
 
@@ -19,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Logins {
     /// The connections by `NAME HASH`.
     counts: BTreeMap<String, u64>,
-    /// The nodes that did not answer, or whose release cannot tell.
+    /// The nodes that did not answer.
     uncounted: Vec<String>,
 }
 
@@ -32,10 +31,9 @@ impl Logins {
         let mut logins = Self::default();
         let mut pending = BTreeMap::new();
         for row in view.members().filter(|row| !view.is_superseded(row)) {
-            let can_tell = view.condition(row.node).is_some_and(|it| it.supported.has(Feature::LoginCounts));
             let submit =
                 |node| connection.submit_inspection(view.admin_target(), node, question.clone()).ok();
-            match row.node.filter(|_| can_tell).and_then(submit) {
+            match row.node.filter(|_| row.reported).and_then(submit) {
                 Some(op) => drop(pending.insert(op, row.name.clone())),
                 None => logins.uncounted.push(row.name.clone()),
             }

@@ -4,12 +4,16 @@ use std::net::SocketAddr;
 
 use haystack_fake::Script;
 use haystack_wire::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::{
     AdminReply, AdminRequest, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
 };
+use haystack_wire::message::details::{Details, NodeDetails};
 use haystack_wire::message::directory::{NodeState, Partition, Standing};
+use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Order, Plan, PlanId, PlanStatus, Plans, Purpose, Settings};
+use haystack_wire::message::shared::Change;
 use haystack_wire::message::{ClientMessage, ServerMessage};
 
 /// The size of each partition.
@@ -22,6 +26,8 @@ pub(crate) fn node(number: u8) -> NodeId {
 /// A cluster of four nodes. Three of them hold the replicas of the directory and of two partitions.
 pub(crate) struct Cluster {
     pub(crate) status: Status,
+    /// The highest feature level of each node.
+    pub(crate) supported: [Level; 4],
     pub(crate) plans: Plans,
     pub(crate) settings: Settings,
     /// The accepted admin requests.
@@ -110,6 +116,7 @@ impl Cluster {
         };
         Self {
             status,
+            supported: [Level::LATEST; 4],
             plans: Plans::default(),
             settings: Settings::default(),
             orders: Vec::new(),
@@ -239,8 +246,22 @@ impl Script for Cluster {
             ClientMessage::Admin { id, request } => {
                 Some(ServerMessage::Admin { id, reply: self.reply(node, &request)? })
             }
+            ClientMessage::Configure { id, change } => {
+                let Change::Settings { new, .. } = *change else { return None };
+                let request = AdminRequest::Order { order: Order::Set(new), dry: false };
+                Some(ServerMessage::Admin { id, reply: self.reply(node, &request)? })
+            }
             _ => None,
         }
+    }
+
+    fn details(&self, own: NodeId) -> Details {
+        let about =
+            |level| NodeDetails { condition: Some(Condition::healthy(level)), ..NodeDetails::default() };
+        let nodes = (1..).map(node).zip(self.supported.map(about));
+        let mut details = Details { nodes: nodes.collect(), ..Details::default() };
+        details.nodes.entry(own).or_default();
+        details
     }
 }
 

@@ -40,10 +40,10 @@ impl Hosts {
         text(&self.cluster.ctl(&["backup", "--scheduled", file.to_str().unwrap(), "--timeout", "60"]).stderr)
     }
 
-    /// Waits until the status has these fields of the backups, and warns with this phrase, or not at all of backups.
+    /// Waits until the status has these fields of the backups, and complains with this phrase, or not at all of backups.
     fn until(&self, fields: &[(&str, Value)], phrase: Option<&str>) {
         self.cluster.poll_json(&["status"], |status| {
-            let warnings = status["warnings"].to_string();
+            let warnings = format!("{}{}", status["problems"], status["warnings"]);
             fields.iter().all(|(name, value)| status["backup"][name] == *value)
                 && phrase.map_or(!warnings.contains("backup"), |phrase| warnings.contains(phrase))
         });
@@ -77,6 +77,12 @@ fn a_host_that_copies_makes_up_for_those_that_do_not() {
     assert!(hosts.run("n2", "").contains("backed up"));
     assert!(hosts.run("n1", &copy).contains("did not copy"));
     hosts.until(&[("overdue", true.into()), ("requires_copy", true.into())], Some("a backup failed on n1"));
+    hosts.cluster.order(&["wait", "--ready"]);
+    hosts.cluster.order(&["rolling-check", "--wait"]);
+    let status = hosts.cluster.ctl(&["status", "--timeout", "60"]);
+    assert!(
+        status.status.code() == Some(1) && text(&status.stdout).contains("- the scheduled backup is overdue")
+    );
     fs::create_dir(&remote).unwrap();
     assert!(hosts.run("n1", &copy).contains("an earlier run had backed up"));
     assert!(hosts.run("n3", "").contains("no backup is due"));

@@ -86,7 +86,11 @@ fn hosts_that_are_set_up_from_a_backup_are_isolated_with_or_without_a_restore() 
 #[test]
 #[ignore = "tests/run e2e"]
 fn a_restored_cluster_with_the_same_settings_is_isolated() {
-    for (flag, file) in [("--bootstrap=auto", ""), ("--bootstrap=restore", "data.backup")] {
+    for (flag, file) in [
+        ("--bootstrap=auto", ""),
+        ("--bootstrap=auto", "data.backup"),
+        ("--bootstrap=restore", "data.backup"),
+    ] {
         let original = Original::new();
         let cluster = Cluster::found(1, &[flag]);
         assert!(cluster.order(&["restore", original.backup.join(file).to_str().unwrap()]).contains(REMEDY));
@@ -105,15 +109,46 @@ fn a_fork_is_isolated() {
     original.assert_isolates(&original.source.cluster, "etc");
 }
 
+/// Gives `cluster` the `backup.conf` of an original that has since chosen other storage, and has stored nothing there yet.
+fn assert_stays_out_of_new_storage(cluster: &Cluster) {
+    let root = tempfile::tempdir().unwrap();
+    let [etc, dir, remote] = ["etc", "backups", "remote"].map(|name| root.path().join(name));
+    assert!(offline("init 127.0.0.1 --dir", &etc).status.success());
+    fs::write(etc.join("backup.conf"), format!("dir = {dir:?}\n{}", copy_to(&remote))).unwrap();
+    let said = run_timer(cluster, &etc);
+    assert!(said.contains("backed up") && said.contains(REMEDY), "{said}");
+    assert_eq!([&dir, &remote, &dir.join(".isolated")].map(|dir| count_backups(dir)), [0, 0, 1]);
+}
+
 #[test]
 #[ignore = "tests/run e2e"]
-fn a_restored_cluster_uses_storage_of_its_own_at_once() {
-    let original = Original::new();
-    let cluster = succeed(&original.backup);
-    let [dir, remote] = ["own-backups", "own-remote"].map(|name| original.path(name));
-    fs::write(original.path("etc/backup.conf"), format!("dir = {dir:?}\n{}", copy_to(&remote))).unwrap();
-    let said = run_timer(&cluster, &original.path("etc"));
-    assert!(!said.contains("warning"), "{said}");
-    assert_eq!([count_backups(&dir), count_backups(&remote)], [1, 1]);
-    until_copied(&cluster);
+fn a_restored_cluster_stays_out_of_storage_that_the_original_chose_later() {
+    let source = Source::new("init --redis");
+    let earlier_copy = copy_to(&source.dir.path().join("remote"));
+    for settings in ["", &earlier_copy] {
+        assert_stays_out_of_new_storage(&succeed(&source.back_up(settings).1));
+    }
+}
+
+#[test]
+#[ignore = "tests/run e2e"]
+fn a_cluster_that_skips_its_restore_is_isolated() {
+    let cluster = Cluster::found(1, &["--bootstrap=restore"]);
+    cluster.order(&["found", "--without-restore", "--yes"]);
+    assert_stays_out_of_new_storage(&cluster);
+}
+
+#[test]
+#[ignore = "tests/run e2e"]
+fn a_fork_is_isolated_even_if_the_original_had_no_backups_yet() {
+    for is_configured in [false, true] {
+        let mut cluster = Cluster::found(1, &["--durable=true"]);
+        if is_configured {
+            cluster.order(&Vec::from_iter(REMEDY.split(' ')));
+        }
+        cluster.stop("n1");
+        assert_eq!(outcome(&["storage", "fork", cluster.state_dir("n1").to_str().unwrap()]).0, 0);
+        cluster.start_all();
+        assert_stays_out_of_new_storage(&cluster);
+    }
 }

@@ -127,9 +127,12 @@ fn a_server_with_the_certificate_of_another_host_gets_neither_password_nor_data(
 #[ignore = "tests/run e2e: needs redis-server and openssl"]
 fn an_announced_node_must_have_its_own_name_or_the_given_host_name() {
     let cluster = cluster();
-    let (mut redis, port) = tls_redis(&["--cluster-enabled", "yes", "--cluster-port", "0"]);
+    let bus = ports::address();
+    let (mut redis, port) =
+        tls_redis(&["--cluster-enabled", "yes", "--cluster-port", bus.rsplit_once(':').unwrap().1]);
     let dir = redis.dir.path().to_owned();
     redis.run("CONFIG SET tls-cluster yes cluster-announce-ip 127.0.0.1; CLUSTER ADDSLOTSRANGE 0 16383");
+    poll("the Redis Cluster", || redis::cmd("GET").arg("k").exec(&mut redis.connection).ok());
     let run = |host: &str, status| {
         let line = format!("import rediss://{host}:{port} --cacert ca.crt");
         checked(&command(&cluster, &line).current_dir(&dir).output().unwrap(), status).1

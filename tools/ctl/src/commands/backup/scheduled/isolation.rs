@@ -5,10 +5,10 @@ use std::{fs, io};
 
 use haystack_client::ClusterId;
 use haystack_status::{END_ISOLATION, ISOLATED_DIR};
-use haystack_wire::message::shared::{BACKUP_ISOLATION, InheritedCopy, SharedConfig};
+use haystack_wire::message::shared::{BACKUP_ISOLATION, SharedConfig, is_isolated};
 
 use super::retention;
-use crate::backup_settings::{Settings, destination};
+use crate::backup_settings::Settings;
 use crate::commands::shared::Editor;
 use crate::context::say;
 use crate::failure::Failure;
@@ -20,25 +20,19 @@ pub(super) fn apply(
     cluster: ClusterId,
     editor: &mut Editor,
 ) -> Result<(), Failure> {
-    let mut inherited = InheritedCopy::in_effect(&shared.extension.settings);
-    // The cluster may have restored another backup than the one that set up its hosts, or none.
-    if settings.is_copy_inherited && shared.setting(BACKUP_ISOLATION).is_none() {
-        let copy = InheritedCopy::of(&destination(&settings.copy));
-        editor.change(|reading| Ok(reading.shared.inherit(copy)))?;
-        inherited = Some(copy);
-    }
-    if inherited.is_some_and(|it| it.covers(&destination(&settings.copy))) {
-        settings.copy.clear();
-        say(&format!(
-            "warning: not running `copy`, which may write to the storage of the original cluster. {END_ISOLATION}"
-        ));
+    // The hosts may have been set up from a backup that the cluster has not restored.
+    let inherits = settings.is_inherited && shared.setting(BACKUP_ISOLATION).is_none();
+    if inherits {
+        editor.change(|reading| Ok(reading.shared.inherit()))?;
     }
     let dir = settings.dir.display().to_string();
-    // The directory may be a volume that both clusters have mounted.
-    if inherited.is_some() && retention::has_others(&settings.dir, cluster) {
+    if inherits || is_isolated(&shared.extension.settings) {
+        let skipped = if settings.copy.is_empty() { "" } else { ", and `copy` does NOT run" };
         say(&format!(
-            "warning: {dir} has backups of the original cluster, so this one uses {dir}/{ISOLATED_DIR}. {END_ISOLATION}"
+            "warning: in case this cluster is a rehearsal, its backups go to {dir}/{ISOLATED_DIR}{skipped}. {END_ISOLATION}"
         ));
+        settings.copy.clear();
+        // The directory may be a volume that the original has mounted too, even if it has stored nothing there yet.
         settings.dir.push(ISOLATED_DIR);
     } else if let Err(error) = bring_back(&settings.dir, cluster) {
         say(&format!("warning: cannot move the backups in {dir}/{ISOLATED_DIR} to {dir}: {error}"));

@@ -1,4 +1,4 @@
-//! What a run tells the cluster about its host, from feature level 7 on. Each function gives the next ledger.
+//! What a run tells the cluster about its host. Each function gives the next ledger.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -151,7 +151,7 @@ mod tests {
             dir: "/".into(),
             keep: 1,
             copy,
-            is_copy_inherited: false,
+            is_inherited: false,
             includes_caches: true,
             names_caches: false,
         }

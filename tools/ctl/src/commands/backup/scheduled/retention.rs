@@ -34,13 +34,6 @@ fn parse_name(name: &str) -> Option<(&str, u64)> {
     Some((cluster, keys.parse().ok()?))
 }
 
-/// Whether `dir` has a backup of another cluster.
-pub(super) fn has_others(dir: &Path, cluster: ClusterId) -> bool {
-    let own = cluster.short().to_string();
-    let mut names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
-    names.any(|name| name.to_str().and_then(parse_name).is_some_and(|(id, _)| id != own))
-}
-
 /// The backups of this cluster in `dir`, newest first. Those of a lost cluster may be all that is left of it.
 pub(super) fn list(dir: &Path, cluster: ClusterId) -> io::Result<Vec<Stored>> {
     let own = cluster.short().to_string();
