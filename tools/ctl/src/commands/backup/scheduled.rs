@@ -57,9 +57,11 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
     }
     let host = Host::with_config(asked.config_dir(), &view);
     let reported = report_host(&mut editor, &host, settings.as_ref(), &view);
-    let mut settings = settings.inspect_err(|_| {
+    // Without a deadline, `status` would stay silent about a cluster whose feature level is too low for the report.
+    if settings.as_ref().map_or(true, |settings| reported.is_err() && settings.schedule.is_some()) {
         drop(update(&mut editor, |shared| Some(lease::failed_to_start(&shared.backups, unix_ms()))));
-    })?;
+    }
+    let mut settings = settings?;
     let shared = reported.map_err(|failure| failure.prefixed("no backup was taken"))?;
     let Some(schedule) = shared.backup_schedule() else {
         update(&mut editor, |shared| Some(Backups { overdue_ms: 0, ..shared.backups.clone() }))?;
