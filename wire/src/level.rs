@@ -29,6 +29,8 @@
 
 use core::fmt;
 
+use crate::datagram::Levels;
+
 /// Declares each feature under the level that adds it. The last level is [`Level::LATEST`].
 macro_rules! levels {
     ($($level:literal => { $($(#[$doc:meta])+ $name:ident,)+ })+) => {
@@ -234,6 +236,11 @@ impl Level {
     #[must_use]
     pub const fn with(self, feature: Feature) -> Self {
         self.max(feature.level())
+    }
+
+    /// The levels that a program announces in its handshakes, if this is the highest that it supports.
+    pub const fn window(self) -> Levels {
+        Levels { oldest: Self::OLDEST.min(self).0, latest: self.0 }
     }
 
     /// The next lower level.

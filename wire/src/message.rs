@@ -307,7 +307,7 @@ pub enum PeerMessage {
     Memory(MemoryReport),
     /// What the sender supports, and the state of its disk. Class 1: the first message on a link, repeated on changes.
     ///
-    /// A node sends changes only to peers that have sent a profile too, which the first release never does.
+    /// A node sends changes only to peers that have sent a profile too.
     Profile(Box<Profile>),
     /// Requests or reports a state digest, to compare replicas. Class 1, so that the request arrives before the log
     /// entries beyond `index`.

@@ -1,6 +1,6 @@
 //! The coordinator's table of load reports, on which it bases splits and balancing.
 //!
-//! The table is not replicated. A new coordinator starts with an empty one, and nodes report only from feature level 4.
+//! The table is not replicated. A new coordinator starts with an empty one.
 //! A missing entry may therefore postpone a split or a balancing move, but must never postpone a repair.
 //!
 //! A report has the node's memory limit, its processor use, and the partitions that it leads. Processor use is the share

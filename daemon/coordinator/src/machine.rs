@@ -304,7 +304,7 @@ impl DirectoryMachine {
             self.heirs.iter().flat_map(|(old, new)| [old, new]).for_each(|node| node.encode(&mut out));
             put_varint(&mut out, self.last_plan);
             put_varint(&mut out, u64::from(self.last_group));
-            // Omit the defaults, so that earlier releases can read the snapshot.
+            // Omit the defaults, as the snapshots of all releases do.
             let has_shared = self.shared.version > 0;
             if self.mode != ClusterMode::default() || has_shared {
                 self.mode.encode(&mut out);

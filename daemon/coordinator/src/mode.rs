@@ -1,8 +1,8 @@
 //! The coordinator's checks before it raises the feature level, changes a setting, or begins or ends a restore.
 
-use haystack_wire::history::{RESTORABLE_MAX, covering, first_of, is_timed};
+use haystack_wire::history::{RESTORABLE_MAX, covering, first_of};
 use haystack_wire::ids::NodeId;
-use haystack_wire::level::{Feature, Level};
+use haystack_wire::level::Level;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 use haystack_wire::message::maintenance::{ClusterMode, Maintenance, Restore};
@@ -41,9 +41,6 @@ pub fn next_mode(
             }
             Ok((ClusterMode { level, ..mode }, format!("the feature level is now {level}")))
         }
-        Maintenance::BeginRestore { .. } if let Err(too_low) = mode.level.require(Feature::Restores) => {
-            Err(too_low.to_string())
-        }
         Maintenance::BeginRestore { .. } if !client.is_restorer() => {
             Err("this connection was not opened for a restore: use `haystackctl restore`".to_owned())
         }
@@ -59,12 +56,6 @@ pub fn next_mode(
             if first_of(history) > RESTORABLE_MAX {
                 return Err(format!(
                     "the backup's history {history} begins above the limit of {RESTORABLE_MAX}"
-                ));
-            }
-            if is_timed(history) && !mode.level.has(Feature::TimedHistories) {
-                return Err(format!(
-                    "this backup needs feature level {}, or a newer haystackctl",
-                    Feature::TimedHistories.level()
                 ));
             }
             Ok((
@@ -100,17 +91,11 @@ pub fn mode_without_restore(mode: ClusterMode) -> Result<(ClusterMode, String), 
     Ok((ClusterMode { awaits_restore: false, ..mode }, done))
 }
 
-/// The feature that a change of the setting needs.
-pub const fn feature_of(setting: ModeSetting) -> Feature {
-    if matches!(setting, ModeSetting::ReadLease(_)) { Feature::ReadVotes } else { Feature::Splitting }
-}
-
 /// The mode after a change of a setting, and a description of the result.
 ///
 /// # Errors
 /// Why the change is refused, and the remedy.
 pub fn mode_with_setting(mode: ClusterMode, setting: ModeSetting) -> Result<(ClusterMode, String), String> {
-    mode.level.require(feature_of(setting)).map_err(|too_low| too_low.to_string())?;
     let mode = mode.with(setting);
     let done = match setting {
         ModeSetting::PartitionSize(Some(..PARTITION_SIZE_MIN)) => {

@@ -42,7 +42,6 @@ use haystack_instrument::mutation::Mutations;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::ClusterId;
 use haystack_wire::keys::{KEY_BYTES, KeyId, KeyRing};
-use haystack_wire::level::Feature;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::caches::{CacheRules, Scope};
 use haystack_wire::message::roles::is_zone_list;
@@ -96,11 +95,11 @@ pub fn command_for(change: &Change, situation: &Situation<'_>) -> Result<Directo
         expect(directory.map().map(|map| &map.settings), Some(expected))?;
         return Ok(DirectoryCommand::Set(*new));
     }
-    directory
-        .mode()
-        .level
-        .require(change.feature())
-        .map_err(|too_low| AdminReply::Refused(too_low.to_string()))?;
+    // A coordinator of the previous release would drop what such a level lacks. The nodes are about to raise it.
+    let level = directory.mode().level;
+    if !level.is_served() && !level.may_hide_keys() {
+        return Err(AdminReply::Again("the feature level is being raised".to_owned()));
+    }
     // A forced recovery can lose versions that an absent node still has. Counting by the clock keeps later ones higher.
     let version = (newest.version + 1).max(situation.unix_ms.unwrap_or(0));
     let mut next = successor(directory, newest, version);
@@ -165,8 +164,8 @@ pub fn command_for(change: &Change, situation: &Situation<'_>) -> Result<Directo
 }
 
 /// The command, if any is needed, by which the directory takes over the newer version that this node has `kept`, as after a
-/// recovery or a fork. Once the feature level allows it, it also has the configuration name its cluster, and gives a cluster
-/// that has never had cache rules the `own_caches` of this node's config.
+/// recovery or a fork. It also has the configuration name its cluster, and gives a cluster that has never had cache rules
+/// the `own_caches` of this node's config.
 pub fn takeover(
     directory: &DirectoryMachine,
     kept: &SharedConfig,
@@ -175,11 +174,9 @@ pub fn takeover(
     let newest = std::cmp::max_by_key(kept, &**directory.shared(), |it| it.version);
     let is_misnamed = newest.version > 0 && newest.extension.cluster != name_of(directory);
     // Only once: otherwise an outdated file could bring back a rule that was removed to protect its keys.
-    let seeds = directory.mode().level.has(Feature::Caches)
-        && newest.extension.caches.is_none()
-        && !own_caches.is_empty();
+    let seeds = newest.extension.caches.is_none() && !own_caches.is_empty();
     let version = newest.version + u64::from(is_misnamed || seeds);
-    if !directory.mode().level.has(Feature::SharedConfig) || version <= directory.shared().version {
+    if version <= directory.shared().version {
         return None;
     }
     let mut next = successor(directory, newest, version);
@@ -192,17 +189,14 @@ pub fn takeover(
 
 /// The cluster that the directory's configuration must name.
 fn name_of(directory: &DirectoryMachine) -> Option<ClusterId> {
-    directory.map().filter(|_| directory.mode().level.has(Feature::ExtendedConfig)).map(|map| map.cluster)
+    directory.map().map(|map| map.cluster)
 }
 
-/// A copy of `newest` with another version, in the format of the directory's feature level.
+/// A copy of `newest` with another version, which names the directory's cluster.
 fn successor(directory: &DirectoryMachine, newest: &SharedConfig, version: u64) -> SharedConfig {
     let mut next = SharedConfig { version, ..newest.clone() };
     next.extension.cluster = name_of(directory);
-    if !directory.mode().level.has(Feature::PreferredZones) {
-        next.extension.preferred_zones.clear();
-    }
-    if next.extension.cluster.is_some() { next } else { next.without_extension() }
+    next
 }
 
 /// The coordinator does not interpret a setting, so a later tool can add one that daemons need not know.

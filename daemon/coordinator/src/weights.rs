@@ -1,6 +1,6 @@
 //! Derives the weights that placement evens out from the load reports.
 //!
-//! A small or idle cluster is balanced by the number of replicas and leaders on each node. From feature level 4, a
+//! A small or idle cluster is balanced by the number of replicas and leaders on each node. A
 //! cluster with enough data balances its replicas by bytes, relative to each node's `memory_limit`. A cluster that has
 //! been busy for a minute balances its leaders by their median traffic.
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use haystack_memory::{Budget, Use};
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId, NodeId};
 use haystack_wire::keys::KeyRing;
-use haystack_wire::level::{Feature, Level};
+use haystack_wire::level::Level;
 use haystack_wire::message::caches::CacheRules;
-use haystack_wire::message::client::{DEFAULT_VALUE_LIMIT, value_limit_below_level_5};
+use haystack_wire::message::client::DEFAULT_VALUE_LIMIT;
 use haystack_wire::message::directory::{
     AUTO_PARTITIONS, FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, NodeInfo, REPLICAS_LIMIT,
 };
@@ -128,7 +128,7 @@ pub struct Config {
     pub memory_limit: u64,
     /// The memory of the whole daemon, which the node shares with the Redis port.
     pub memory: Budget,
-    /// Largest value in bytes, up to 64 MiB. See also [`Self::value_limit_at`].
+    /// Largest value in bytes, up to 64 MiB.
     pub value_limit: usize,
     /// Period of election rounds.
     pub round: Duration,
@@ -243,15 +243,6 @@ impl Config {
         if self.partitions == AUTO_PARTITIONS { 1 } else { self.partitions }
     }
 
-    /// The longest value that the node accepts at a feature level.
-    pub fn value_limit_at(&self, level: Level) -> usize {
-        if level.has(Feature::LargeValues) {
-            self.value_limit
-        } else {
-            value_limit_below_level_5(self.value_limit)
-        }
-    }
-
     /// The limits of a new replica. Memory is limited per node, not here.
     pub fn store_limits(&self) -> store::Limits {
         store::Limits {
@@ -295,6 +286,8 @@ impl Config {
         haystack_wire::link::Limits {
             assembly_bytes: self.links.assembly_bytes.min(bytes / 2),
             unacknowledged_bytes: self.links.unacknowledged_bytes.min(bytes),
+            // A node with a lower level stands in for an earlier release, and those announce no levels.
+            levels: (self.feature_level == Level::LATEST).then(|| Level::LATEST.window()),
             ..self.links
         }
     }

@@ -29,8 +29,8 @@ use haystack_wire::codec::{DecodeError, decode_whole};
 use haystack_wire::database::Database;
 use haystack_wire::ids::{Ballot, Boot, ClusterId, GroupId, LinkEnd, NodeId, Slot};
 use haystack_wire::keys::{KeyRing, Rights, Role};
-use haystack_wire::level::{Feature, Level};
-use haystack_wire::link::{Endpoint, Features, LinkId, Transmit};
+use haystack_wire::level::Level;
+use haystack_wire::link::{Endpoint, LinkId, Transmit};
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::{AdminReply, Status};
 use haystack_wire::message::client::{Refusal, Reply, Request, RequestBody};
@@ -675,10 +675,8 @@ impl Node {
                 _ if is_batch => return Err(DecodeError::Invalid("batch")),
                 _ if !self.router.admits_query(&mut self.transport, link, rights, message) => {}
                 ClientMessage::MapRequest { id, held } => {
-                    if self.endpoint().has_feature(link, Features::READ_VOTES) {
-                        self.transport
-                            .reply_to_client(link, &ServerMessage::TakesVotes(self.worker.takes_votes()));
-                    }
+                    self.transport
+                        .reply_to_client(link, &ServerMessage::TakesVotes(self.worker.takes_votes()));
                     self.control.handle_map_request(&mut self.transport, link, *id, *held);
                 }
                 ClientMessage::Maintain { id, request } => {
@@ -723,7 +721,7 @@ impl Node {
 
     #[cold]
     fn on_read_config(&mut self, link: LinkId, id: u64) {
-        let reading = Box::new(self.control.cluster().shared().reading(&self.transport, link));
+        let reading = Box::new(self.control.cluster().shared().reading());
         self.transport.reply_to_client(link, &ServerMessage::Config { id, reading });
     }
 
@@ -779,10 +777,8 @@ impl Node {
         command: &Bytes,
     ) {
         let to = from.reply_to(now);
-        // An older node would have checked the rights of a query instead of the wrapped request's.
-        let is_checked = !to.forwarded || self.mode().level.has(Feature::LargeValues);
         match decode_whole(command, "download request") {
-            Ok(DownloadRequest::Wrapped(body)) if is_checked => {
+            Ok(DownloadRequest::Wrapped(body)) => {
                 let to = ReplyTo { downloads: true, ..to };
                 self.serve(now, from, to, rights, &Request { body, ..*request }, request);
             }
@@ -801,7 +797,7 @@ impl Node {
                 self.router.handle_reply(now, &mut self.transport, to, reply);
             }
             Ok(DownloadRequest::End(token)) => self.downloads.end(token),
-            Ok(DownloadRequest::Wrapped(_)) | Err(_) => self.refuse(now, to, request, Refusal::Malformed),
+            Err(_) => self.refuse(now, to, request, Refusal::Malformed),
         }
     }
 
@@ -836,6 +832,10 @@ impl Node {
         let mut messages = std::mem::take(&mut self.batch);
         if batch::read_into(bytes, &mut messages).is_err() {
             self.transport.count_malformed();
+        }
+        if self.control.cluster().profiles().is_outdated(from) {
+            // The profile precedes all consensus messages. Gossip also arrives outside links, and names the node.
+            messages.retain(|message| matches!(message, PeerMessage::Profile(_) | PeerMessage::Gossip(_)));
         }
         self.worker.prefetch_messages(&messages);
         for message in messages.drain(..) {

@@ -226,7 +226,7 @@ impl Health {
         }
     }
 
-    /// A peer's latest vitals. One that has sent none, as in an older release, counts as fit.
+    /// A peer's latest vitals. One that has sent none yet counts as fit.
     pub fn vitals_of(&self, node: NodeId) -> Vitals {
         self.peers.get(&node).map(|peer| peer.vitals).unwrap_or_default()
     }

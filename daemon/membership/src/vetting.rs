@@ -34,8 +34,7 @@
 //! - A peer that makes contact has vetted this node, and is trusted. So are the members that its gossip names.
 //! - A node with a new ID has no witnesses. If its configuration names none of the addresses that it remembers, it does not
 //!   use them.
-//! - Version 0.1.0 does not vet itself, so receivers also ignore a second process of a node while the first responds. As a
-//!   peer, that version answers an inquiry with its identity alone, which still exposes a running original.
+//! - Vetting can miss a peer, so receivers also ignore a second process of a node while the first responds.
 //!
 //! If a process was silent when a later boot of its node linked, it gets that boot's number in answer to its pings. It then
 //! reopens its directory, and is vetted like any other.

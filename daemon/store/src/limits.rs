@@ -42,11 +42,6 @@ pub struct Limits {
     pub are_feeds_crowded: bool,
     /// The size of the slices that this replica asks for as the home of a large commit. Tests use tiny ones.
     pub slice_work: u32,
-    /// Whether the feature level lets those slices hide rows.
-    pub hides_cuts: bool,
-    /// Whether records count at their [unpacked](haystack_wire::layout::size::Size::unpacked) size, because other replicas may
-    /// store them that way.
-    pub counts_unpacked: bool,
     /// Deliberate bugs for mutation testing. Empty in production.
     pub mutations: Mutations,
 }
@@ -63,8 +58,6 @@ impl Default for Limits {
             are_feeds_crowded: false,
             overlay: 256 * 1024 * 1024,
             slice_work: SLICE_WORK_MAX,
-            hides_cuts: false,
-            counts_unpacked: false,
             mutations: Mutations::none(),
         }
     }

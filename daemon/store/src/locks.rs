@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use haystack_instrument::mutation::mutated;
 use haystack_wire::ids::{LogIndex, Version};
-use haystack_wire::message::data::{Call, LEVEL_3_OPERATIONS_MAX, TransactionId, Update, Wanted};
+use haystack_wire::message::data::{Call, KEYS_MAX, TransactionId, Update, Wanted};
 use haystack_wire::message::large::LARGE_SEQ;
 
 use crate::large::LargeCommits;
@@ -62,8 +62,7 @@ impl Locks<'_> {
         let unchanged: Vec<Bytes> = (keys.into_iter())
             // An updated key must not be listed as unchanged, which would release it without its update.
             .filter(|key| self.lock_of(id, key).is_some() && !updated.contains(key))
-            // The leader appends this call without checking the feature level.
-            .take(LEVEL_3_OPERATIONS_MAX)
+            .take(KEYS_MAX)
             .take_while(|key| {
                 bytes += key.len();
                 bytes <= RELEASE_BYTES_MAX

@@ -197,8 +197,6 @@ pub(crate) struct Scenario {
     pub(crate) lease: Duration,
     /// The share of daemons that simulate a newer release with one more wire version.
     pub(crate) later: Ppm,
-    /// Hosts whose daemons support only the first feature level.
-    pub(crate) first_release: Vec<usize>,
     /// Hosts whose daemons lack the latest feature level, until the storm upgrades them.
     pub(crate) previous_release: Vec<usize>,
     /// The feature level of a cluster that was never finalized.
@@ -343,7 +341,6 @@ impl Scenario {
             early_wakeups: if dice.chance(200_000) && enabled("early_wakeups") { 100_000 } else { 0 },
             disk: (50 * MICROS, dice.magnitude(100 * MICROS, 30 * MILLIS)),
             storage: None,
-            first_release: Vec::new(),
             previous_release: Vec::new(),
             first_level: None,
             finalize_after: FINALIZE_AFTER,

@@ -63,7 +63,7 @@ impl EventLoop {
         if let Some(conflict) = self.client.blocking_conflict() {
             return Err(conflict.clone().into());
         }
-        let wait = || if self.is_connected() { Wait::Map } else { Wait::Connection };
+        let wait = || if self.is_connected() { Wait::Map } else { self.client.connection_wait(self.now()) };
         self.client.map().ok_or_else(|| Error::Unreachable(wait()))
     }
 

@@ -65,8 +65,8 @@ const TASK_GRACE: Duration = Duration::from_millis(50);
 /// # Errors
 ///
 /// The client retries until the [timeout](Self::timeout), and never applies a write twice. If the outcome of a write is
-/// then unknown, the error has a [ticket](ClientError::ticket) to [`resolve`](Self::resolve). Time to live, counters,
-/// transactions, listings, watches and locks fail with [`ClientError::FeatureLevel`] on a cluster below feature level 3.
+/// then unknown, the error has a [ticket](ClientError::ticket) to [`resolve`](Self::resolve). An operation that
+/// the cluster's feature level lacks fails with [`ClientError::FeatureLevel`].
 ///
 /// # Backpressure
 ///

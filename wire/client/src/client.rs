@@ -17,6 +17,7 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Boot, GroupId, LinkEnd, NodeId, SessionId};
 use haystack_wire::keys::KeyRing;
+use haystack_wire::level::Level;
 use haystack_wire::link::{Endpoint, EndpointConfig, LinkStats, Transmit};
 use haystack_wire::message::actions::ActionRecord;
 use haystack_wire::message::admin::AdminRequest;
@@ -37,7 +38,7 @@ use crate::config::Config;
 use crate::conflict::ClusterConflict;
 use crate::data::{self, Invalid, Request};
 use crate::download::Downloads;
-use crate::error::{Error, Usage};
+use crate::error::{Error, Usage, Wait};
 use crate::finish::Finishes;
 use crate::groups::{CLOSE_TIMEOUT, Groups};
 use crate::key::Key;
@@ -119,7 +120,8 @@ impl Client {
             return Err(Usage::NoAddress.into());
         }
         let node = id(rng.bytes());
-        let limits = haystack_wire::link::Limits::default();
+        let limits =
+            haystack_wire::link::Limits { levels: Some(Level::LATEST.window()), ..Default::default() };
         let message_bytes = limits.classes[Class::Client.index()].message_bytes.min(COMMAND_LIMIT);
         let endpoint = EndpointConfig {
             local: LinkEnd { node, boot: Boot(0) },
@@ -173,20 +175,14 @@ impl Client {
             let (Operation::Write(write), true) = (operation, self.oversized.is_allowed) else {
                 return Err(usage.into());
             };
-            return self.submit_oversized(
-                now,
-                Transaction::of_write(write, Expiry::Never),
-                true,
-                usage.into(),
-                deadline,
-            );
+            return self.submit_oversized(now, Transaction::of_write(write, Expiry::Never), true, deadline);
         }
         let mut op = Op::new(Work::User(operation), deadline, GroupId::DIRECTORY);
         op.turns = via.into();
         self.admit(now, op)
     }
 
-    /// Begins a [`Request`], which needs feature level 3. [`poll_data_completion`](Self::poll_data_completion) returns
+    /// Begins a [`Request`]. [`poll_data_completion`](Self::poll_data_completion) returns
     /// its result. It counts towards the same limits as operations begun by [`submit`](Self::submit).
     ///
     /// # Errors
@@ -211,9 +207,9 @@ impl Client {
         let checked = calls::check(&request, &self.ledger.limits);
         if let Request::Transaction(transaction) = &mut request
             && self.oversized.is_allowed
-            && let Err(reason) = checked.and_then(|()| check_edits(transaction))
+            && checked.and_then(|()| check_edits(transaction)).is_err()
         {
-            return self.submit_oversized(now, core::mem::take(transaction), false, reason, deadline);
+            return self.submit_oversized(now, core::mem::take(transaction), false, deadline);
         }
         checked.map_err(Invalid::into_error)?;
         let is_query = matches!(request, Request::Query(_) | Request::Track(_));
@@ -251,8 +247,7 @@ impl Client {
         self.admit(now, Op::of_control(target, Control::Admin(request), deadline))
     }
 
-    /// Begins a maintenance request. It is sent once, and answered with [`Answer::Admin`](crate::Answer::Admin). A daemon whose release
-    /// predates feature levels ignores the request, which then fails with [`Error::Timeout`].
+    /// Begins a maintenance request. It is sent once, and answered with [`Answer::Admin`](crate::Answer::Admin).
     ///
     /// # Errors
     /// [`Error::Busy`] as in [`submit`](Self::submit).
@@ -316,7 +311,7 @@ impl Client {
         self.ledger.reading.take().map(|reading| *reading)
     }
 
-    /// The details of the latest status from `node`. There are none if its release predates them, or its link has ended.
+    /// The details of the latest status from `node`. There are none once its link has ended.
     #[doc(hidden)]
     pub fn details_of(&self, node: NodeId) -> Option<Details> {
         let (_, server) = self.servers.attached().rfind(|(_, server)| server.node == node)?;
@@ -373,8 +368,7 @@ impl Client {
         self.admit(now, Op::of_control(target, Control::ReadQuarantine, deadline))
     }
 
-    /// Asks `node` a question, by way of the daemon `via`. It is sent once. Ask only daemons that support
-    /// `Feature::Inspection`, since others never answer.
+    /// Asks `node` a question, by way of the daemon `via`. It is sent once.
     ///
     /// # Errors
     /// [`Error::Busy`] as in [`submit`](Self::submit).
@@ -543,7 +537,7 @@ impl Client {
     }
 
     /// Sets the most bytes of long values that one read of keys may download, up to the default of [`DOWNLOAD_LIMIT`](crate::DOWNLOAD_LIMIT).
-    /// A larger read is answered as too large, like one in a cluster below feature level 5. Watches, listings and
+    /// A larger read is answered as too large. Watches, listings and
     /// backups always download.
     pub const fn set_download_limit(&mut self, bytes: usize) {
         self.downloads.limit = bytes;
@@ -609,6 +603,18 @@ impl Client {
     /// The clusters that this client sees running under one name, if there are several.
     pub fn cluster_conflict(&self) -> Option<ClusterConflict> {
         self.servers.cluster_conflict()
+    }
+
+    /// What a client without a connection waits for: a daemon, or an upgrade if the daemons that answer are incompatible.
+    #[doc(hidden)]
+    pub fn connection_wait(&self, now: Instant) -> Wait {
+        self.servers.connection_wait(now)
+    }
+
+    /// Whether every configured address leads to a daemon whose release does not work with this client.
+    #[doc(hidden)]
+    pub fn is_incompatible(&self, now: Instant) -> bool {
+        self.servers.is_incompatible(now)
     }
 
     /// Whether the client still waits for its addresses to answer.

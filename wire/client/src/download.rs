@@ -1,12 +1,12 @@
 //! Fetches the values of answers that exceed one message.
 //!
 //! A message carries values of up to 1.5 MiB. A request whose answer would hold a longer one, or exceed a message, gets
-//! `TooLarge` and has no effect. Older clients take that as final. For a *wrapped* request, the node instead keeps the
+//! `TooLarge` and has no effect.  For a *wrapped* request, the node instead keeps the
 //! values of that instant under a random token. The client fetches them in pieces, so that other replies pass in between.
 //! If the node has dropped an idle download, the client repeats the read. Watches, feeds and backups fetch long values in
 //! the same way.
 //!
-//! An operation's first attempts are plain, so they cost nothing extra and work with every release. After a `TooLarge`,
+//! An operation's first attempts are plain, so they cost nothing extra . After a `TooLarge`,
 //! its attempts are wrapped. A download changes no state, so the operation can be sent again at any time.
 
 use std::collections::VecDeque;
@@ -18,7 +18,7 @@ use haystack_wire::codec::VARINT_MAX;
 use haystack_wire::ids::{GroupId, HistoryId};
 use haystack_wire::link::{Endpoint, LinkId};
 use haystack_wire::message::ClientMessage;
-use haystack_wire::message::client::{Outcome, Refusal, Request};
+use haystack_wire::message::client::{Outcome, Request};
 use haystack_wire::message::data::{Query, Response};
 use haystack_wire::message::download::{
     DOWNLOAD_LIMIT, DownloadReply, DownloadRequest, LONG_VALUE, Layout, Outline, Token,
@@ -174,8 +174,6 @@ impl Downloads {
                 *outcome = too_large(op);
                 io.send(source, &DownloadRequest::End(source.token));
             }
-            // The cluster is below feature level 5, so the earlier answer stands.
-            Outcome::Refused(Refusal::Malformed) => *outcome = too_large(op),
             // The reply to a plain attempt says nothing about the wrapped ones.
             Outcome::Response(response) if **response == Response::TooLarge && !op.is_wrapped(attempt) => {
                 io.stats.late += 1;

@@ -5,7 +5,7 @@ use std::io;
 
 use bytes::Bytes;
 use haystack_wire::ids::{ClusterId, GroupId, HistoryId, SessionId, Slot};
-use haystack_wire::message::client::{COMMAND_LIMIT, Refusal, VALUE_LIMIT};
+use haystack_wire::message::client::{COMMAND_LIMIT, Refusal};
 use haystack_wire::message::data::TRANSACTION_BYTES_MAX;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::unlisted_variant;
@@ -15,9 +15,8 @@ use crate::conflict::ClusterConflict;
 
 /// The message for a request that the cluster refuses because its feature level is too low.
 #[doc(hidden)]
-pub const FEATURE_LEVEL_TOO_LOW: &str = "this operation needs feature level 3 (level 4 for over 10,000 operations or a \
-    time to live over 10 years), which the cluster has not reached: upgrade all daemons, then run `haystackctl upgrade \
-    finalize`";
+pub const FEATURE_LEVEL_TOO_LOW: &str = "this operation needs a feature level that the cluster has not reached: upgrade all \
+    daemons, then run `haystackctl upgrade finalize`";
 
 /// Identifies a write of unknown outcome, for [`Operation::Resolve`](crate::Operation::Resolve) or `resolve`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,8 +78,8 @@ pub enum Error {
     /// A fence guarantees that the write was not applied and never will be.
     #[error("the write was cancelled by a resolve request and will never be applied")]
     NeverApplied,
-    /// The operation timed out before it was sent.
-    #[error("request not sent: timed out waiting for {0}")]
+    /// The operation timed out before it was sent, or no daemon's release works with this client.
+    #[error("request not sent: {} {}", if .0.is_upgrade() { "it needs" } else { "timed out waiting for" }, .0)]
     Unreachable(Wait),
     /// A read, a `Resolve` or an admin request was sent but got no response. It wrote no key.
     #[error("no response: timed out waiting for {0}")]
@@ -173,8 +172,7 @@ pub enum Usage {
         limit: usize,
     },
     /// The value, or the value that a CAS expects, is too long.
-    #[error("the value has {bytes} bytes; the maximum is {limit}: compress it, or split it across keys{}",
-        level_advice(*.limit == VALUE_LIMIT))]
+    #[error("the value has {bytes} bytes; the maximum is {limit}: compress it, or split it across keys")]
     ValueTooLong {
         /// The actual length in bytes.
         bytes: usize,
@@ -214,6 +212,16 @@ pub enum Wait {
     Answer(GroupId),
     /// A response from a node.
     Daemon,
+    /// An upgrade of the daemons, whose release is too old for this client.
+    DaemonUpgrade,
+    /// An upgrade of this client, whose release is too old for the daemons.
+    ClientUpgrade,
+}
+
+impl Wait {
+    const fn is_upgrade(self) -> bool {
+        matches!(self, Self::DaemonUpgrade | Self::ClientUpgrade)
+    }
 }
 
 impl fmt::Display for Wait {
@@ -227,16 +235,13 @@ impl fmt::Display for Wait {
             Self::Link => f.write_str("space in the send window"),
             Self::Answer(group) => write!(f, "partition {group} to answer"),
             Self::Daemon => f.write_str("the daemon to answer"),
+            Self::DaemonUpgrade => {
+                f.write_str("an upgrade of haystackd, whose release is too old for this client")
+            }
+            Self::ClientUpgrade => {
+                f.write_str("an upgrade of this client, whose release is too old for the daemon")
+            }
         }
-    }
-}
-
-/// The end of the message for a limit that feature level 5 may lift.
-pub(crate) const fn level_advice(may_help: bool) -> &'static str {
-    if may_help {
-        ". If the cluster is below feature level 5, upgrade all daemons and run `haystackctl upgrade finalize`"
-    } else {
-        ""
     }
 }
 
@@ -265,8 +270,7 @@ impl fmt::Display for Reason<'_> {
             Refusal::TooLarge { limit } => write!(
                 f,
                 "the value exceeds the limit of {limit} bytes: shorten it, or raise `value_limit` in the daemons' \
-                 configuration (to at most {LARGE_VALUE_LIMIT} bytes) and restart them{}",
-                level_advice((1 << 20..TRANSACTION_BYTES_MAX as u64).contains(limit))
+                 configuration (to at most {LARGE_VALUE_LIMIT} bytes) and restart them"
             ),
             Refusal::OutOfWindow => f.write_str("the operation's sequence number is outside its session's window"),
             Refusal::NotReady => f.write_str("the cluster is not ready: the partition has no leader, as during an election or while a majority of its replicas is down, or a restore is unfinished; see `haystackctl status`"),

@@ -26,7 +26,7 @@
 //! | `retry`, `refusals`, `answers` | What follows a timeout, a refusal or an answer |
 //! | `coordinator`, `transactions`, `prepare`, `finish` | Transactions; `coordinator.rs` opens with their rules |
 //! | `large`, `oversized`, `download` | Writes and answers that exceed one log entry |
-//! | [`data`] | The requests of feature level 3, and the tasks that run on top of a client |
+//! | [`data`] | Transactions and queries, and the tasks that run on top of a client |
 //!
 //! # Terms
 //!

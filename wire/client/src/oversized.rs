@@ -65,7 +65,6 @@ impl Oversized {
         id: OpId,
         transaction: Transaction,
         (is_plain, bytes): (bool, usize),
-        refusal: Result<Answer, Error>,
         deadline: Instant,
     ) {
         // A plain PUT returns nothing of what it replaces.
@@ -75,7 +74,7 @@ impl Oversized {
         let patience = deadline.saturating_since(now);
         self.jobs.insert(
             id,
-            Job { transaction, is_plain, keys, bytes, patience, deadline, refusal, current: Try::default() },
+            Job { transaction, is_plain, keys, bytes, patience, deadline, current: Try::default() },
         );
     }
 
@@ -178,8 +177,6 @@ struct Job {
     patience: Duration,
     /// No try begins after this.
     deadline: Instant,
-    /// The outcome in a cluster without large commits.
-    refusal: Result<Answer, Error>,
     current: Try,
 }
 
@@ -280,7 +277,6 @@ impl Job {
                 current.store(&self.keys[range], completion.group, response).err()?
             }
             (Ok(other), _) => Err(Error::Protocol(format!("{other:?}"))),
-            (Err(Error::Refused(Refusal::Malformed)), _) => self.refusal.clone(),
             // A commit without changes has no effect, whether it applies or not.
             (Err(error), Some((_, false))) if !error.is_definite() => Err(Error::NeverApplied),
             // Resolving the ticket would claim that the conditions held.

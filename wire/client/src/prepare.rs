@@ -30,13 +30,10 @@ use crate::participants::{Locking, Part};
 use crate::servers::Servers;
 use crate::stats::AnswerTime;
 use crate::step::Step;
-use crate::transactions::Transactions;
 use crate::work::Data;
 
 /// The minimum wait for the answer to a parallel `Prepare`. Falling back then frees the keys of later partitions.
 const PARALLEL_WAIT_MIN: Duration = Duration::from_millis(250);
-/// How long the client locks only in slot order after a leader did not understand a parallel `Prepare`.
-const OLD_LEADER_TIME: Duration = Duration::from_secs(10);
 
 /// Returns the step that ends or restarts a try that cannot go on locking, or `None` if it goes on.
 pub(super) fn check(now: Instant, op: &mut Op, map: &PartitionMap) -> Option<Step> {
@@ -104,13 +101,9 @@ pub(super) fn end(
     outcome: Result<Answer, Error>,
     ops: &mut Ops,
     map: Option<&PartitionMap>,
-    transactions: &mut Transactions,
 ) -> Option<(Key, Vec<TurnRequest>, Step)> {
     let Some(&Data::Part(Part { parent: Some(parent), options, .. })) = op.work.data() else { return None };
     let history = op.bound?.history;
-    if options.is_immediate && matches!(outcome, Err(Error::Refused(Refusal::Malformed))) {
-        transactions.old_leaders_until = now + OLD_LEADER_TIME;
-    }
     let parent_op = ops.get_mut(parent)?;
     let may_fall_back = options.is_immediate && now < parent_op.deadline;
     let coordinator = parent_op.coordinator()?;

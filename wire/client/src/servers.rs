@@ -8,7 +8,7 @@ use haystack_wire::Instant;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
-use haystack_wire::link::{Endpoint, LinkId};
+use haystack_wire::link::{Age, Endpoint, LinkId};
 use haystack_wire::message::ClientMessage;
 use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::{NodeRecord, NodeState, PartitionMap};
@@ -56,9 +56,9 @@ pub(super) struct Server {
     measure_at: Instant,
     /// The shortest round trip in each of the latest periods. One period may have only a slow sample.
     round_trips: [Option<Duration>; 3],
-    /// Whether reads gain from this daemon's votes. `None` if its release has none.
+    /// Whether reads gain from this daemon's votes. `None` until it has said so.
     pub(super) takes_votes: Option<bool>,
-    /// The details of the daemon's latest status, if its release sends any.
+    /// The details of the daemon's latest status.
     pub(super) details: Option<Box<Details>>,
     /// Operations that wait for space in the link's send window.
     pub(super) blocked: VecDeque<Key>,
@@ -530,6 +530,21 @@ impl Servers {
         }
         self.connect(now);
         Wait::Connection
+    }
+
+    /// See [`Client::connection_wait`](crate::Client::connection_wait).
+    pub(super) fn connection_wait(&self, now: Instant) -> Wait {
+        match self.endpoint.incompatible(now).last().filter(|_| self.attached().next().is_none()) {
+            Some(daemon) if daemon.age == Age::TooOld => Wait::DaemonUpgrade,
+            Some(_) => Wait::ClientUpgrade,
+            None => Wait::Connection,
+        }
+    }
+
+    /// See [`Client::is_incompatible`](crate::Client::is_incompatible).
+    pub(super) fn is_incompatible(&self, now: Instant) -> bool {
+        let is_refused = |addr: &SocketAddr| self.endpoint.incompatible(now).any(|it| it.addr == *addr);
+        !self.addresses.is_empty() && self.addresses.iter().all(is_refused)
     }
 
     /// The clusters that this client sees running under one name, if there are several.

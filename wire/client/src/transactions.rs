@@ -39,8 +39,6 @@ pub(super) struct Transactions {
     pub(super) deferred: VecDeque<Key>,
     /// The current try of each transaction that has restarted, by the ID that its caller knows.
     pub(super) restarted: BTreeMap<OpId, Key>,
-    /// Until this time, tries send no parallel `Prepare` calls, because some leader does not support them.
-    pub(super) old_leaders_until: Instant,
 }
 
 impl Transactions {
@@ -54,7 +52,6 @@ impl Transactions {
     #[inline]
     pub(super) fn start(
         &mut self,
-        now: Instant,
         entry: &mut Entry<'_>,
         map: &PartitionMap,
         finishing: usize,
@@ -83,10 +80,7 @@ impl Transactions {
         participants.set_patience(partitions, answer_time.bound(), coordinator.slow_tries);
         let is_first_try = coordinator.id.is_none();
         // A turn may not cover all keys, and waiting for another key while holding the turn could deadlock.
-        if self.old_leaders_until <= now
-            && is_first_try
-            && (partitions > 2 || coordinator.options.turn.is_some())
-        {
+        if is_first_try && (partitions > 2 || coordinator.options.turn.is_some()) {
             participants.locking = Locking::Parallel;
         }
         coordinator.phase = Phase::Preparing;

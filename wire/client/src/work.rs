@@ -50,7 +50,7 @@ pub(super) enum Work {
     Open,
     /// Closes a session in the operation's group.
     Close,
-    /// A transaction, query or other request that needs feature level 3 or higher.
+    /// A transaction, query or other request  beyond the plain operations.
     Data(Box<Data>),
 }
 

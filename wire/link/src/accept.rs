@@ -9,7 +9,7 @@ use haystack_base::time::Instant;
 
 use super::body::Body;
 use super::config::DATAGRAM_MAX_BYTES;
-use super::config::Features;
+use super::path::Path;
 use super::session::Link;
 use super::{Endpoint, LinkId, SendError};
 use crate::frame::Class;
@@ -40,12 +40,12 @@ impl Endpoint {
     }
 
     /// Like [`Endpoint::send`] on [`Class::Client`], but encodes directly into the send queue. The message joins unsent
-    /// ones in a [batch](crate::batch) if the remote supports batches. It is never delayed to fill a batch.
+    /// ones in a [batch](crate::batch) . It is never delayed to fill a batch.
     ///
     /// # Errors
     /// If the message is refused. Nothing is queued.
     pub fn send_batched(&mut self, link: LinkId, message: &impl Encode) -> Result<(), SendError> {
-        self.accept_batched(link, Class::Client, Features::BATCHES, message)
+        self.send_batched_to_peer(link, Class::Client, message)
     }
 
     /// Like [`Self::send_batched`], but sends to a peer. Batching preserves the FIFO order.
@@ -58,19 +58,9 @@ impl Endpoint {
         class: Class,
         message: &impl Encode,
     ) -> Result<(), SendError> {
-        self.accept_batched(link, class, Features::PEER_BATCHES, message)
-    }
-
-    fn accept_batched(
-        &mut self,
-        link: LinkId,
-        class: Class,
-        feature: Features,
-        message: &impl Encode,
-    ) -> Result<(), SendError> {
         let len = message.encoded_len();
         self.accept(link, class, len, |link| {
-            let room = link.path.as_deref().map_or(0, |path| path.batch_room(feature));
+            let room = link.path.as_deref().map_or(0, Path::batch_room);
             link.send[class.index()].push_batched(message, len, room);
         })
     }

@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use haystack_base::ids::{LinkEnd, NetworkId};
 use haystack_base::time::Duration;
 
-use crate::datagram::{VERSIONS, Versions};
+use crate::compatibility::FEATURES;
+use crate::datagram::{Levels, VERSIONS, Versions};
 use crate::frame::{Class, MESSAGE_MAX_BYTES};
 use crate::keys::{KeyRing, Role};
 use crate::seal::PACKETS_PER_KEY_MAX;
@@ -53,60 +54,6 @@ impl fmt::Display for Congestion {
             Self::Cubic => "cubic",
             Self::Model => "model",
         })
-    }
-}
-
-/// Optional capabilities, as bits. HELLO and WELCOME advertise them, and a link uses those that both ends have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Features(pub(super) u64);
-
-impl Features {
-    /// No features.
-    pub const NONE: Self = Self(0);
-    /// Accepts [batches](crate::batch) on client links.
-    pub const BATCHES: Self = Self(1);
-    /// Clients may delay ACKs for longer than peers do, and daemons extend their probe timeout accordingly.
-    pub const LAZY_ACKS: Self = Self(2);
-    /// Accepts map deltas (`MapDelta`).
-    pub const MAP_DELTAS: Self = Self(4);
-    /// Accepts batches from peers.
-    pub const PEER_BATCHES: Self = Self(8);
-    /// Accepts leader checks (`LeaderCheck`).
-    pub const LEADER_CHECKS: Self = Self(16);
-    /// Accepts a peer's measured memory (`Footprint`).
-    pub const FOOTPRINTS: Self = Self(32);
-    /// Omits the CRC of fragmented messages on sealed associations, whose tags already cover every byte.
-    pub const NO_MESSAGE_CRC: Self = Self(64);
-    /// Accepts a peer's `VotedForward`, or a daemon's `TakesVotes`.
-    pub const READ_VOTES: Self = Self(128);
-    /// Accepts a peer's `Probe` and `Checkup`.
-    pub const HEALTH: Self = Self(256);
-    /// Accepts the messages of the shared configuration.
-    pub const SHARED_CONFIG: Self = Self(512);
-    /// Accepts mandates, actions, the details of a status, and the extension of the shared configuration.
-    pub const DETAILS: Self = Self(1024);
-    /// All features that this release supports.
-    pub const ALL: Self = Self(
-        Self::BATCHES.0
-            | Self::LAZY_ACKS.0
-            | Self::MAP_DELTAS.0
-            | Self::PEER_BATCHES.0
-            | Self::LEADER_CHECKS.0
-            | Self::FOOTPRINTS.0
-            | Self::NO_MESSAGE_CRC.0
-            | Self::READ_VOTES.0
-            | Self::HEALTH.0
-            | Self::SHARED_CONFIG.0
-            | Self::DETAILS.0,
-    );
-
-    /// The intersection with the features that the remote advertised.
-    pub(super) fn shared(self, offered: Option<u64>) -> Self {
-        Self(self.0 & offered.unwrap_or_default())
-    }
-
-    pub(super) const fn has(self, feature: Self) -> bool {
-        self.0 & feature.0 == feature.0
     }
 }
 
@@ -165,8 +112,10 @@ pub struct Limits {
     pub congestion: Congestion,
     /// Supported wire versions. Tests override [`VERSIONS`] to imitate a later release.
     pub versions: Versions,
-    /// Advertised features. Tests reduce them to imitate an earlier release.
-    pub features: Features,
+    /// Advertised feature bits. Tests override [`FEATURES`] to imitate a release that is refused.
+    pub features: u64,
+    /// The feature levels that this process works with. Without them, only the remote's feature bits are checked.
+    pub levels: Option<Levels>,
 }
 
 impl Default for Limits {
@@ -187,7 +136,8 @@ impl Default for Limits {
             packets_per_key: PACKETS_PER_KEY_MAX,
             congestion: Congestion::default(),
             versions: VERSIONS,
-            features: Features::ALL,
+            features: FEATURES,
+            levels: None,
         }
     }
 }

@@ -61,8 +61,8 @@ use thiserror::Error;
 use crate::keys::{KeyId, Rights, Role};
 
 pub use hint::{Reset, put_reset, put_version_negotiation};
-pub use parameters::Parameters;
 pub(crate) use parameters::put_grease;
+pub use parameters::{Levels, Parameters};
 
 /// The preferred wire version.
 pub const VERSION: u8 = 1;

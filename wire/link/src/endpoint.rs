@@ -8,7 +8,8 @@ use haystack_base::queue::Queue as _;
 use haystack_base::rng::Rng;
 use haystack_base::time::{Duration, Instant};
 
-use super::config::{EndpointConfig, Features};
+use super::compatibility::Incompatible;
+use super::config::EndpointConfig;
 use super::handshake::Handshakes;
 use super::path::base_id;
 use super::ready::Ready;
@@ -80,6 +81,8 @@ pub struct Endpoint {
     pub(super) gossip_heard: Option<(SocketAddr, u8)>,
     /// The latest senders of datagrams with an unknown key, whether that was gossip, and when it arrived, oldest first.
     pub(super) other_keys: VecDeque<((SocketAddr, bool), Instant)>,
+    /// The latest processes whose release does not work with this one, and when that was seen, oldest first.
+    pub(super) incompatible: VecDeque<(Incompatible, Instant)>,
     /// Number of gossip messages in `events`.
     pub(super) gossip_waiting: usize,
     arena: Arena,
@@ -132,6 +135,7 @@ impl Endpoint {
             outbox_sent: false,
             gossip_heard: None,
             other_keys: VecDeque::new(),
+            incompatible: VecDeque::new(),
             gossip_waiting: 0,
             arena: Arena::default(),
             runs: Vec::new(),
@@ -202,13 +206,6 @@ impl Endpoint {
             bytes_in: link.bytes_in,
             bytes_out: link.bytes_out,
         })
-    }
-
-    /// Whether both ends of a link have a feature. False while the link has no association.
-    pub fn has_feature(&self, link: LinkId, feature: Features) -> bool {
-        self.link(link)
-            .and_then(|link| link.path.as_deref())
-            .is_some_and(|path| path.agreed.features.has(feature))
     }
 
     /// For how long the oldest data of [`Class::Broadcast`] has failed to arrive while the peer was heard. The time of a few

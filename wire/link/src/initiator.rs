@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use haystack_base::time::{Duration, Instant};
 
+use super::compatibility::Age;
 use super::endpoint::{Endpoint, Timer};
 use super::handshake::{Attempt, Dial, HELLO_PAUSE, HELLO_PAUSE_MAX, Handshakes, missing, session_of};
 use super::path::{Agreed, Path, base_id, fresh_id};
@@ -126,7 +127,8 @@ impl Endpoint {
         };
         let parameters = Parameters {
             versions: Some(self.config.limits.versions),
-            features: Some(self.config.limits.features.0),
+            features: Some(self.config.limits.features),
+            levels: self.config.limits.levels,
             random: Some(attempt.random),
             cookie: (!attempt.cookie.is_empty()).then_some(&attempt.cookie),
             reset_token: self.config.keys.reset_token(self.config.network, attempt.local_id),
@@ -141,6 +143,7 @@ impl Endpoint {
 
     /// Stops the handshake to `addr`, because link `id` reaches the process there.
     pub(super) fn finish_dial(&mut self, addr: SocketAddr, id: LinkId) {
+        self.forget_incompatible(addr);
         let Some(dial) = self.handshakes.dials.get_mut(&addr) else { return };
         dial.attempt = None;
         if !dial.wanted {
@@ -190,6 +193,9 @@ impl Endpoint {
             self.stats.drop_stale_answer += 1;
             return;
         };
+        if let Some(age) = self.config.limits.age_by_levels(opened.parameters.levels) {
+            return self.refuse_release(now, from, Role::Peer, age);
+        }
         cookie.clone_into(&mut attempt.cookie);
         // Answer at most one RETRY per timer tick, to prevent an endless HELLO/RETRY exchange.
         if !core::mem::replace(&mut attempt.retried, true) {
@@ -212,7 +218,8 @@ impl Endpoint {
         };
         let Some(version) = self.config.limits.versions.agree(versions) else {
             self.stats.version_mismatch += 1;
-            return;
+            let age = if versions.max < self.config.limits.versions.min { Age::TooOld } else { Age::TooNew };
+            return self.note_incompatible(now, from, Role::Peer, age);
         };
         // VERNEG is not authenticated. Following it is safe because the sealed WELCOME repeats the responder's
         // versions, and `handle_welcome` rejects a downgrade.
@@ -244,6 +251,9 @@ impl Endpoint {
         if header.role != Role::Peer || header.key_id != active {
             self.stats.dropped[DropReason::Role.index()] += 1;
             return;
+        }
+        if let Some(age) = self.config.limits.age_of(parameters) {
+            return self.refuse_release(now, from, header.role, age);
         }
         let association = Association {
             version: header.version,
@@ -279,7 +289,6 @@ impl Endpoint {
             tx,
             rx,
             reset_token: parameters.reset_token,
-            features: self.config.limits.features.shared(parameters.features),
         };
         let mut path = Box::new(Path::new(now, agreed, self.config.limits.congestion));
         // A PING completes the handshake even if there is no data to send.

@@ -82,6 +82,7 @@ mod accept;
 mod admission;
 mod assembly;
 mod body;
+mod compatibility;
 mod config;
 mod congestion;
 mod endpoint;
@@ -118,7 +119,8 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use thiserror::Error;
 
-pub use config::{ClassLimits, Congestion, DATAGRAM_MAX_BYTES, EndpointConfig, Features, Limits, base_mtu};
+pub use compatibility::{Age, FEATURES, Incompatible};
+pub use config::{ClassLimits, Congestion, DATAGRAM_MAX_BYTES, EndpointConfig, Limits, base_mtu};
 pub use endpoint::Endpoint;
 pub use gossip::GOSSIP_MAX_BYTES;
 pub use stats::{Counter, LinkStats};

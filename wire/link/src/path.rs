@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use haystack_base::time::{Duration, Instant};
 
-use super::config::{Congestion, Features};
+use super::config::Congestion;
 use super::congestion::{AckSample, Controller, Pacer, controller};
 use super::loss::{Acked, Outgoing, Sent};
 use super::mtu::Mtu;
@@ -66,7 +66,6 @@ pub(super) struct Agreed {
     pub(super) tx: Sealer,
     pub(super) rx: Sealer,
     pub(super) reset_token: Option<ResetToken>,
-    pub(super) features: Features,
 }
 
 /// An association and the state of its path.
@@ -184,16 +183,15 @@ impl Path {
         self.congestion.set_packet(self.mtu.get());
     }
 
-    /// Maximum batch size that fits in one datagram, or 0 if the remote lacks `feature`.
-    pub(super) fn batch_room(&self, feature: Features) -> usize {
-        if self.agreed.features.has(feature) { self.mtu.get() - BESIDE_BATCH } else { 0 }
+    /// Maximum batch size that fits in one datagram.
+    pub(super) fn batch_room(&self) -> usize {
+        self.mtu.get() - BESIDE_BATCH
     }
 
     /// How long the client on this path delays its ACKs. Each end computes this from its own inbound loss rate. If the
     /// ends disagree, the only effect is that the daemon probes too early or too late.
     pub(super) fn client_ack_hold(&self) -> Duration {
-        let is_lazy = self.agreed.features.has(Features::LAZY_ACKS) && !self.is_lossy();
-        if is_lazy { LAZY_ACK_HOLD } else { ACK_HOLD }
+        if self.is_lossy() { ACK_HOLD } else { LAZY_ACK_HOLD }
     }
 
     /// Whether the path loses packets, judged by the inbound direction.

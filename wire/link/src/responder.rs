@@ -50,6 +50,14 @@ impl Endpoint {
         let Some(version) = self.config.limits.versions.agree(versions) else {
             return self.refuse_version(from, header.src_cid, header.dst_cid);
         };
+        if let Some(age) = self.config.limits.age_of(parameters) {
+            self.refuse_release(now, from, header.role, age);
+            // A RETRY shows this end's levels. An initiator that sends none cannot read them, and would only retry sooner.
+            if parameters.levels.is_some() {
+                self.send_retry(now, from, header);
+            }
+            return;
+        }
         let remote = header.sender();
         let cookie = parameters.cookie.unwrap_or_default();
         // Keep no state until the cookie proves that the initiator receives at `from`, so HELLOs with forged sources
@@ -125,7 +133,6 @@ impl Endpoint {
             tx,
             rx,
             reset_token: parameters.reset_token,
-            features: self.config.limits.features.shared(parameters.features),
         };
         let half = HalfOpen {
             agreed,
@@ -157,7 +164,8 @@ impl Endpoint {
             key_id: header.key_id,
             receiver: Some(header.sender()),
         };
-        let parameters = Parameters { cookie: Some(&cookie), ..Parameters::default() };
+        let parameters =
+            Parameters { cookie: Some(&cookie), levels: self.config.limits.levels, ..Parameters::default() };
         let mut out = Vec::new();
         if self.handshakes.sealer.seal(&mut out, &envelope, &parameters).is_ok() {
             self.stats.retry_out += 1;
@@ -178,7 +186,8 @@ impl Endpoint {
         };
         let parameters = Parameters {
             versions: Some(self.config.limits.versions),
-            features: Some(self.config.limits.features.0),
+            features: Some(self.config.limits.features),
+            levels: self.config.limits.levels,
             random: Some(half.random_b),
             reset_token: self.config.keys.reset_token(self.config.network, local_id),
             session: Some(half.offered),

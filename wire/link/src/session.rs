@@ -10,7 +10,7 @@ use haystack_base::cache::prefetch;
 use haystack_base::ids::LinkEnd;
 use haystack_base::time::{Duration, Instant, earliest, span};
 
-use super::config::{Credit, Features, Limits};
+use super::config::{Credit, Limits};
 use super::congestion::LossSample;
 use super::inbox::{RecvClass, Taken};
 use super::path::Path;
@@ -213,7 +213,8 @@ impl Link {
     /// Resumes the session on a new association. Unacknowledged data is retransmitted, and the receiver deduplicates
     /// it.
     pub(super) fn attach(&mut self, now: Instant, path: Box<Path>) {
-        let has_crc = !(path.agreed.tx.is_sealed() && path.agreed.features.has(Features::NO_MESSAGE_CRC));
+        // The tags of a sealed association already cover every byte.
+        let has_crc = !path.agreed.tx.is_sealed();
         self.send.iter_mut().for_each(|send| send.has_crc = has_crc);
         self.recv.iter_mut().for_each(|recv| recv.has_crc = has_crc);
         self.addr = path.agreed.addr;

@@ -135,6 +135,8 @@ counters! {
     drop_outdated_handshake,
     /// HELLOs with no version in common, answered with a VERNEG.
     version_mismatch,
+    /// Handshakes refused because the other program's release is too old or too new for this one.
+    release_mismatch,
     /// Long-header datagrams dropped because the send queue was full.
     drop_outbox_full,
     /// RESETs suppressed by the rate limit or to prevent amplification.

@@ -4,6 +4,7 @@ mod batches;
 mod bottleneck;
 mod bounds;
 mod clients;
+mod compatibility;
 mod flow;
 mod goodput;
 mod gossip;

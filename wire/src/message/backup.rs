@@ -1,7 +1,7 @@
-//! Point-in-time backups, which need feature level 4 (docs/internals/storage.md#backups).
+//! Point-in-time backups (docs/internals/storage.md#backups).
 //!
 //! A [`BackupRequest`] travels like a [`Query`](super::data::Query), with a tag that no query has. It is therefore forwarded
-//! like any read, and older releases refuse it as `Malformed`.
+//! like any read.
 
 use std::time::Duration;
 

@@ -245,7 +245,7 @@ pub struct CacheReport {
     pub ages: Vec<u32>,
     /// What the sender has received of new replicas, and the memory report does not list.
     pub incoming: u64,
-    /// The same by partition. Releases before 0.6.0 send only the sum.
+    /// The same by partition.
     pub copies: Vec<PartitionSize>,
     /// The room that a large write waits for on the sender.
     pub wanted: u64,

@@ -19,8 +19,7 @@ const INQUIRY_PADDING: u16 = 700;
 
 /// A starting node's request for a [`Reference`]. It changes no state at the receiver.
 ///
-/// An inquiry is sent as an anonymous join request without a cluster, which version 0.1.0 answers with its
-/// own member record.
+/// An inquiry is sent as an anonymous join request without a cluster.
 ///
 /// That `Join` comes from the all-zero ID. It has the inquirer's ID in `succeeds`, the token in `founders_hash`, and at
 /// least 700 bytes of padding. Both the inquiry and its answer travel outside any link.

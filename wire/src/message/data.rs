@@ -1,8 +1,7 @@
 //! The operations of feature level 3: expiry, counters, transactions, prefixes and watches (docs/internals/partitions.md#transactions).
 //!
 //! A [`Call`] or a [`Query`] travels as the bytes of a [`RequestBody::Command`](super::client::RequestBody::Command),
-//! with tags that no [`Command`](super::client::Command) has. Older releases therefore refuse it as `Malformed`. This
-//! release does the same while the cluster is below feature level 3.
+//! with tags that no [`Command`](super::client::Command) has.
 //!
 //! A call needs the right to write. It also needs the right to read if it is a `Recover`, or has a `Get`, an `Inspect` or a
 //! key with `needs_value`. Only leaders make the calls `Subscribe`, `Tick`, `EndSession`, `TrimHistory` and `Evict`.
@@ -23,7 +22,6 @@ use super::chain::Predecessor;
 use super::directory::SlotRange;
 use super::flush::Flush;
 use super::forward::Receipt;
-use super::patch::Patch;
 use super::rows::{Excerpt, Type};
 use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
 use crate::slot::slot_of;
@@ -190,7 +188,7 @@ pub enum Pattern {
     Key(Bytes),
     /// All keys that start with these bytes.
     Prefix(Bytes),
-    /// The entries of a feed, and no change to any key. A post appears as an [`EventKind::Put`]. Needs feature level 4.
+    /// The entries of a feed, and no change to any key. A post appears as an [`EventKind::Put`].
     Feed(Feed),
 }
 
@@ -294,7 +292,7 @@ pub enum Call {
     /// Drops some of the oldest recorded changes, because memory is short. Only leaders propose it.
     TrimHistory,
     /// Like [`Self::Execute`], on behalf of forwarded commands. If a receipt's number cannot be used, nothing changes,
-    /// and the verdict is `Otherwise` with the positions of all such receipts. It needs feature level 5.
+    /// and the verdict is `Otherwise` with the positions of all such receipts.
     ExecuteFor {
         /// Unless all of these have succeeded, the transaction's conditions count as failed. Any need feature level 6.
         after: Vec<Predecessor>,
@@ -339,61 +337,6 @@ pub enum Call {
     },
 }
 
-impl Call {
-    /// Whether the call has a date, which a replica below `Feature::Dates` could not decode.
-    pub fn has_date(&self) -> bool {
-        let is_dated = |expiry| matches!(expiry, Some(Expiry::At { .. }));
-        match self {
-            Self::Execute { transaction, remote, .. } | Self::ExecuteFor { transaction, remote, .. } => {
-                transaction.ops().any(|op| is_dated(op.action.expiry()))
-                    || remote.iter().flat_map(|remote| &remote.locked.item).any(|item| item.date.is_some())
-            }
-            Self::Finish { updates, .. } => updates.iter().any(|update| is_dated(update.change.expiry())),
-            _ => false,
-        }
-    }
-
-    /// Whether the call has a [`Patch`], which a replica below `Feature::Patches` could not
-    /// decode.
-    pub fn has_patch(&self) -> bool {
-        match self {
-            Self::Execute { transaction, .. } | Self::ExecuteFor { transaction, .. } => {
-                transaction.ops().any(|op| matches!(&op.action, Action::Edit(edit) if Patch::is(edit)))
-            }
-            Self::Finish { updates, .. } => {
-                updates.iter().any(|update| matches!(&update.change, Change::Edit(edit) if Patch::is(edit)))
-            }
-            _ => false,
-        }
-    }
-
-    /// Whether the call has an operation, a list or a time to live that a replica of feature level 3 would not understand.
-    pub fn exceeds_level_3(&self) -> bool {
-        let is_long = |expiry| matches!(expiry, Some(Expiry::After(ms)) if ms > LEVEL_3_TTL_MAX_MS);
-        match self {
-            Self::Execute { transaction, remote, .. } => {
-                transaction.keys().count().max(remote.len()) > LEVEL_3_OPERATIONS_MAX
-                    || transaction.ops().any(|op| is_long(op.action.expiry()))
-                    || transaction.ops().any(|op| {
-                        matches!(op.action, Action::Edit(_) | Action::GetNonEmpty | Action::Post { .. })
-                    })
-                    || remote.iter().any(|remote| remote.locked.is_collection())
-            }
-            Self::ExecuteFor { .. } => true,
-            Self::Prepare { keys, .. } => keys.len() > LEVEL_3_OPERATIONS_MAX,
-            Self::Subscribe { pattern, .. } => matches!(pattern, Pattern::Feed(_)),
-            Self::Finish { updates, unchanged, .. } => {
-                updates.len().max(unchanged.len()) > LEVEL_3_OPERATIONS_MAX
-                    || updates.iter().any(|update| is_long(update.change.expiry()))
-                    || updates
-                        .iter()
-                        .any(|update| matches!(update.change, Change::Edit(_) | Change::Touch(_)))
-            }
-            _ => false,
-        }
-    }
-}
-
 /// A read-only request. It requires the read right, but no session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
@@ -415,7 +358,7 @@ pub enum Query {
         /// Whether to return values.
         values: bool,
     },
-    /// Like [`Self::List`], but also tells which keys hold collections. It needs feature level 4. Answered by
+    /// Like [`Self::List`], but also tells which keys hold collections. Answered by
     /// [`Response::TypedPage`] or [`Response::Skipped`].
     ListTyped {
         /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
@@ -429,7 +372,7 @@ pub enum Query {
         /// Whether to return the values of strings.
         values: bool,
     },
-    /// Counts a partition's keys by database. It needs feature level 4. Answered by [`Response::Census`].
+    /// Counts a partition's keys by database. Answered by [`Response::Census`].
     Census {
         /// Any slot of the partition. The slot of one of databases 1 to 15 asks about that database alone, unless it is
         /// the partition's first: the other counts may then lack transactions that still hold their locks.
@@ -451,7 +394,7 @@ pub enum Query {
         wait_ms: u32,
     },
     /// Reads the changes of a running [`Self::Watch`] again, without waiting. Answered like that query, or by
-    /// [`Response::TypedChanges`] if a collection has changed. Daemons of version 0.1.0 refuse it as `Malformed`.
+    /// [`Response::TypedChanges`] if a collection has changed.
     ChangesTyped {
         /// See [`Self::Watch`].
         slots: SlotRange,
@@ -469,7 +412,7 @@ pub enum Query {
         keys: Vec<Wanted>,
     },
     /// Waits until one of these keys of one partition is written as a collection. A key that is not as it was seen
-    /// ends the wait at once. Answered by [`Response::Woken`]. It needs feature level 4.
+    /// ends the wait at once. Answered by [`Response::Woken`].
     Wait {
         /// The keys.
         keys: Vec<AwaitedKey>,

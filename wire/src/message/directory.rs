@@ -209,7 +209,7 @@ pub enum DirectoryMessage {
     },
     /// The partition map.
     Map(PartitionMap),
-    /// Answers [`Self::MapPull`] on a link with [`Features::MAP_DELTAS`](crate::link::Features::MAP_DELTAS).
+    /// Answers [`Self::MapPull`]  with the changes since the held map.
     MapDelta(MapDelta),
 }
 

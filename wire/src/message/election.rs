@@ -153,7 +153,7 @@ pub struct HeartbeatAck {
     pub happy: bool,
     /// Whether the responder grants the requested lease, counted from when this reply was sent.
     pub grants_lease: bool,
-    /// Whether the responder's disk keeps it waiting. Only from `Feature::SlowDisks`.
+    /// Whether the responder's disk keeps it waiting.
     pub is_disk_slow: bool,
 }
 

@@ -21,7 +21,7 @@ pub enum Expiry {
     Never,
     /// The key expires after this many milliseconds, from 1 to [`TTL_MAX_MS`].
     After(u64),
-    /// Like [`Self::After`], for an expiry that a client gave as a date. Needs `Feature::Dates`.
+    /// Like [`Self::After`], for an expiry that a client gave as a date.
     At {
         /// The time until the date, by the sender's clock.
         ttl_ms: u64,

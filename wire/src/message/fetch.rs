@@ -61,7 +61,7 @@ impl KeyRequest {
 pub enum Hold {
     /// This long, up to [`HOLD_MAX_MS`](super::turn::HOLD_MAX_MS).
     Millis(u32),
-    /// Each further such `Take` renews the turn, and adds its keys without waiting. Needs feature level 5.
+    /// Each further such `Take` renews the turn, and adds its keys without waiting.
     Renewable,
 }
 
@@ -70,13 +70,13 @@ pub enum Hold {
 pub enum Selector {
     /// Rows of a collection, or bytes of a string whose parts are selected.
     Rows(Selection),
-    /// [`Parts`](super::patch::Parts) instead of the whole value of a long string. Leaders of feature level 5 ignore it.
+    /// [`Parts`](super::patch::Parts) instead of the whole value of a long string.
     Parts(u32),
-    /// One version of a collection. Leaders of earlier releases ignore it.
+    /// One version of a collection.
     Pin(u32, Pinning),
-    /// The read only looks at its keys, so a cache does not count it as a use. Leaders of earlier releases ignore it.
+    /// The read only looks at its keys, so a cache does not count it as a use.
     Look,
-    /// As the last selector, the [dates](super::data::Item::date) of all keys. Needs feature level 5.
+    /// As the last selector, the [dates](super::data::Item::date) of all keys.
     Dates,
 }
 

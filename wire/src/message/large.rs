@@ -10,7 +10,6 @@ use super::limits::{KEY_LIMIT, VALUE_LIMIT};
 use super::rows::{Index, SUBKEY_BYTES_MAX};
 use crate::codec::{Encode as _, decode_whole};
 use crate::ids::{LogIndex, SessionId, Slot, Version};
-use crate::level::Feature;
 
 /// The most bytes in a row's value: a hash's longest field and value, and their framing.
 pub const LARGE_ROW_LIMIT: usize = 2 * LARGE_VALUE_LIMIT + 64;
@@ -281,15 +280,6 @@ impl LargeCall {
     /// Whether the bytes of a command are a large call, judged by their tag.
     pub const fn matches(command: &[u8]) -> bool {
         matches!(command, [Self::TAG, ..])
-    }
-
-    /// The feature that the bytes of a command need, if they are a large call.
-    pub const fn feature(command: &[u8]) -> Option<Feature> {
-        match command {
-            [Self::TAG, 9, ..] => Some(Feature::HiddenCuts),
-            [Self::TAG, ..] => Some(Feature::LargeValues),
-            _ => None,
-        }
     }
 
     /// Whether the bytes of a command are a [`Self::Stage`].

@@ -13,7 +13,7 @@ use crate::level::Level;
 /// Admin requests added after the first release. They are a separate type because adding variants to `AdminRequest`
 /// would break the client's public API.
 ///
-/// The answer is `Done`, `Refused`, `Unknown` or `Again`. The first release drops these requests. Any daemon forwards them
+/// The answer is `Done`, `Refused`, `Unknown` or `Again`.  Any daemon forwards them
 /// to the coordinator, except for `NewHistory`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -232,8 +232,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// As a read's last selection, asks for the [dates](super::data::Item::date) of all its keys, of any type. Needs
-    /// `Feature::Dates`.
+    /// As a read's last selection, asks for the [dates](super::data::Item::date) of all its keys, of any type.
     pub const DATES: Self = Self { key: 0, select: Select::Dates, ahead: 0 };
 }
 

@@ -39,7 +39,7 @@ pub enum Part {
         /// The inclusive start key: a prefix of up to 16 bytes followed by a user key.
         from: Bytes,
     },
-    /// A range of a table of a later level, in the order of its keys. Needs feature level 4.
+    /// A range of a table of a later level, in the order of its keys.
     Range {
         /// The table's number.
         table: u32,
@@ -48,7 +48,7 @@ pub enum Part {
         /// The exclusive end key; `None` for no bound.
         until: Option<Bytes>,
     },
-    /// The rest of a [`Self::Records`] or [`Self::Range`] that begins with a value too long for one piece. Needs feature level 5.
+    /// The rest of a [`Self::Records`] or [`Self::Range`] that begins with a value too long for one piece.
     Long {
         /// The table's number; `None` for the records.
         table: Option<u32>,

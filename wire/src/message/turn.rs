@@ -96,7 +96,6 @@ pub struct CommitOptions {
     /// that consumers can move or record what they take.
     pub is_draining: bool,
     /// The call is refused as `Forbidden` if one of its keys matches this filter and may have [claims](crate::claims).
-    /// Unless the filter is empty, a leader before version 0.3.0 refuses the call as `Malformed`.
     pub unclaimed: KeyFilter,
 }
 
@@ -109,7 +108,7 @@ struct Header {
 }
 
 /// Asks a leader to refuse a call as `Forbidden` unless some of its keys have been absent ever since a read
-/// (daemon/resp/src/execution/job/commit.rs). Leaders before version 0.3.0 refuse a guarded call as `Malformed`.
+/// (daemon/resp/src/execution/job/commit.rs).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Guard {
     /// No entry at or after this index may have set the keys.
@@ -199,11 +198,6 @@ impl Envelope {
     /// Whether the bytes of a command are a [`Call::ExecuteFor`], with or without an envelope.
     pub fn has_receipts(command: &Bytes) -> bool {
         Call::is_execute_for(command) || Self::open(command).is_some_and(|it| Call::is_execute_for(&it.call))
-    }
-
-    /// Like [`Self::has_receipts`], for a call that has predecessors.
-    pub fn is_chained(command: &Bytes) -> bool {
-        Call::is_chained(command) || Self::open(command).is_some_and(|it| Call::is_chained(&it.call))
     }
 
     /// Decodes the bytes of a command, if they are an envelope around a `Prepare` or an `Execute`.

@@ -13,7 +13,7 @@ use super::follower::Follower;
 use super::stream::Flow;
 use super::{Broadcast, Part};
 
-/// The position in a follower's Pull that asks for a snapshot. It lies beyond every Sync, so earlier releases ignore it.
+/// The position in a follower's Pull that asks for a snapshot. It lies beyond every Sync.
 pub(super) const SNAPSHOT_NEEDED: LogIndex = LogIndex(COUNTER_LIMIT);
 
 impl Broadcast {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::sorted::SortedMap;
 
@@ -30,7 +29,6 @@ struct Shape {
     nodes: Vec<(NodeId, NodeState)>,
     partitions: usize,
     degree: u32,
-    level: Level,
 }
 
 /// The coordinator's unreplicated state about rebalancing.
@@ -101,7 +99,6 @@ impl Rebalancer {
             nodes: map.nodes.iter().map(|row| (row.info.node, row.state)).collect(),
             partitions: map.partitions.len(),
             degree: map.degree,
-            level: directory.mode().level,
         };
         if self.shape.as_ref() != Some(&shape) {
             if let Some(before) = &self.shape {
@@ -110,9 +107,7 @@ impl Rebalancer {
                     self.awaits_splits_until = now + SPLIT_WAIT;
                 }
             }
-            if shape.level.has(Feature::Splitting) {
-                self.awaits_reports_until = now + REPORT_WAIT;
-            }
+            self.awaits_reports_until = now + REPORT_WAIT;
             self.balancing.goal.clear();
             self.shape = Some(shape);
             self.next_weighing = now;

@@ -55,8 +55,6 @@ const QUERY_PERIOD: Duration = Duration::from_millis(500);
 /// How long a process waits for a proposal's outcome, or for its old cluster to answer, before its status message
 /// suggests `--abandon-old-data`.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// After this many refused proposals, a proposer assumes that a founder needs [`Bootstrap::legacy_partitions`].
-const REFUSALS_MAX: u32 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
@@ -119,8 +117,6 @@ pub struct Bootstrap {
     given_up: Vec<ClusterId>,
     /// A received proposal, held until this process has finished searching for an existing cluster.
     proposal: Option<BootstrapProposal>,
-    /// How many of this process's proposals were refused.
-    refusals: u32,
     next_query: Instant,
     /// When the wait for a proposal's outcome or for a cluster member began, and whether it has exceeded [`PATIENCE`].
     waiting: (Instant, bool),
@@ -170,7 +166,6 @@ impl Bootstrap {
             discovery: Discovery::default(),
             given_up: Vec::new(),
             proposal: None,
-            refusals: 0,
             next_query: now,
             waiting: (now, false),
             rng,
@@ -201,8 +196,6 @@ impl Bootstrap {
 
     /// The first message to a peer.
     pub fn introduction(&self) -> DirectoryMessage {
-        // Version 0.1.0 cannot decode `auto`, so send it only while a bootstrap depends on it.
-        let may_bootstrap = self.announced.0 == Standing::Founding && self.config.is_founder();
         // Nodes join only through members, and none should join a fenced cluster.
         let is_closed = self.is_fenced && self.announced.0 == Standing::Member;
         DirectoryMessage::Introduce {
@@ -210,7 +203,7 @@ impl Bootstrap {
             standing: if is_closed { Standing::Standby } else { self.announced.0 },
             cluster: self.announced.1,
             founders_hash: self.founders_hash,
-            partitions: if may_bootstrap { self.config.partitions } else { self.config.initial_partitions() },
+            partitions: self.config.partitions,
             degree: self.config.replicas,
             succeeds: self.identity.predecessors().collect(),
         }
@@ -294,14 +287,6 @@ impl Bootstrap {
         (self.config.partitions, self.config.replicas)
     }
 
-    /// The only partition count that releases up to feature level 4 grant. For `auto` it may be one per founder.
-    const fn legacy_partitions(&self) -> u32 {
-        match (self.config.partitions, self.config.founders.len() as u32) {
-            (AUTO_PARTITIONS, founders) if founders > self.config.replicas => founders,
-            _ => self.config.initial_partitions(),
-        }
-    }
-
     fn all_founders_ready(&self) -> bool {
         // Any other daemon only joins.
         self.config.is_founder()
@@ -339,11 +324,7 @@ impl Bootstrap {
         let list = BootstrapProposal {
             proposer: self.me.node,
             cluster: self.new_cluster_id(),
-            partitions: if self.refusals < REFUSALS_MAX {
-                self.config.initial_partitions()
-            } else {
-                self.legacy_partitions()
-            },
+            partitions: self.config.initial_partitions(),
             degree: self.config.replicas,
             founders,
         };
@@ -383,7 +364,6 @@ impl Bootstrap {
                     && list_id(list) == id
                     && list.founders.iter().any(|founder| founder.node == from)
                 {
-                    self.refusals = self.refusals.saturating_add(1);
                     self.give_up(list.clone());
                 }
             }
@@ -403,8 +383,9 @@ impl Bootstrap {
 
     fn on_propose(&mut self, now: Instant, from: NodeId, list: BootstrapProposal) {
         let id = list_id(&list);
+        // With `auto`, the proposer chooses the number of partitions.
         let sound = list.proposer == from
-            && [self.config.initial_partitions(), self.legacy_partitions()].contains(&list.partitions)
+            && [AUTO_PARTITIONS, list.partitions].contains(&self.config.partitions)
             && list.degree == self.config.replicas
             && list.founders.iter().map(|founder| founder.node).min() == Some(from)
             && list.founders.iter().any(|founder| founder.node == self.me.node)

@@ -12,7 +12,7 @@
 //! Until it installs a snapshot, an emptied replica is restricted:
 //!
 //! - It accepts no entries, so its log remains one that no candidate adopts. It answers them by asking the leader for a
-//!   snapshot. A leader before 0.4.0 sends one only when its log tail no longer suffices.
+//!   snapshot.
 //! - It does not lead, serve stale reads or take part in a comparison of digests.
 //! - It writes no checkpoint, so the disk keeps the old one and the log since then. If the log fills up meanwhile, the
 //!   node hands over its leaderships, and its other replicas wait.

@@ -2,7 +2,6 @@
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::view::ViewMessage;
 use haystack_wire::sorted::SortedMap;
 
@@ -11,18 +10,11 @@ use crate::broadcast::{Lag, Tails};
 use crate::store::Limits;
 
 impl Group {
-    /// Sets the memory budgets for lagging peers, the longest value, and what the feature level allows.
-    pub(crate) fn set_budgets(&mut self, tails: Tails, overlay: u64, value_limit: usize, level: Level) {
+    /// Sets the memory budgets for lagging peers, and the longest value.
+    pub(crate) fn set_budgets(&mut self, tails: Tails, overlay: u64, value_limit: usize) {
         if let Machine::Data(store) = &mut self.replica.machine {
-            store.set_limits(Limits {
-                overlay,
-                value: value_limit,
-                hides_cuts: level.has(Feature::HiddenCuts),
-                counts_unpacked: !level.has(Feature::PackedRecords),
-                ..*store.limits()
-            });
+            store.set_limits(Limits { overlay, value: value_limit, ..*store.limits() });
             self.replica.broadcast.set_tails(tails);
-            self.replica.shares_progress = level.has(Feature::ViewProgress);
         }
     }
 

@@ -252,12 +252,8 @@ impl LargeCommits {
     }
 
     fn send_slices(&mut self, cx: &mut Context<'_>) {
-        let Some(&Limits { slice_work: work, hides_cuts, .. }) = cx.replica.store().map(Store::limits) else {
+        let Some(&Limits { slice_work: work, .. }) = cx.replica.store().map(Store::limits) else {
             return;
-        };
-        let slice = |id, share, serial| match hides_cuts {
-            true => LargeCall::HidingSlice { id, share, work, serial },
-            false => LargeCall::Slice { id, share, work, serial },
         };
         let is_in_flight = |task: &&Task| matches!(task.state, State::Sent(at) if cx.now < at + PERIOD);
         let mut in_flight = self.tasks.iter().filter(is_in_flight).count();
@@ -271,7 +267,11 @@ impl LargeCommits {
                 _ => continue,
             };
             in_flight += usize::from(*state == State::Sent(cx.now));
-            send(cx, share.slots.first, &slice(*id, *share, *serial));
+            send(
+                cx,
+                share.slots.first,
+                &LargeCall::HidingSlice { id: *id, share: *share, work, serial: *serial },
+            );
         }
         // Aborted commits of an unavailable partition would use up the home's records. Forgetting them is safe, since parts
         // without a record count as aborted, and the partition reports them when it returns.

@@ -46,8 +46,6 @@ pub(super) struct Replica {
     pub(super) machine: Machine,
     pub(super) mutations: Mutations,
     pub(super) applying: Applying,
-    /// Whether the cluster's feature level allows the messages `Prepared` and `Retain`.
-    pub(super) shares_progress: bool,
     /// The current view.
     began: ViewStart,
     /// Where the earliest view began that this replica has been in, within the current history.
@@ -107,7 +105,6 @@ impl Replica {
             machine,
             mutations: config.mutations,
             applying: Applying::Current,
-            shares_progress: false,
             first_start: began.start,
             began,
             epoch: Epoch(0),

@@ -3,7 +3,7 @@
 //!
 //! If the leader fails, its successor needs the entries that a lagging voter lacks, or that voter needs a snapshot. So
 //! when a voter is half a tail behind, in a partition that keeps more than the shortest tail, the leader sends `Retain`,
-//! and its followers keep those entries too. The message needs feature level 4, and safety does not depend on it.
+//! and its followers keep those entries too. Safety does not depend on that message.
 //!
 //! An idle replica keeps the shortest tail, plus the entries that a peer still needs.
 //!
@@ -35,7 +35,7 @@ impl Retention {
     /// As leader, tells the followers which entries the slowest voter lacks, before those entries leave their tails.
     pub(super) fn request(&mut self, now: Instant, replica: &Replica, sink: &mut Sink) {
         let log = &replica.broadcast;
-        if !replica.shares_progress || !log.has_long_tails() {
+        if !log.has_long_tails() {
             return;
         }
         // An idle group's tails are about to shrink, so any lag counts. Undecided entries count too, which puts the

@@ -46,7 +46,7 @@ fn observe(
     let mut observed = Vec::with_capacity(keys.len());
     for Wanted { key, needs_value } in keys {
         let mut item = read_key(store, key, *needs_value, time)?;
-        // Clients of earlier releases could not decode a date, and never ask for one.
+        // Only a client that asks for dates gets them.
         if let Some(Item { ttl_ms: Some(_), date, .. }) = &mut item
             && selections.last() == Some(&Selector::Dates)
         {

@@ -122,13 +122,9 @@ impl Splitter {
 
     /// Whether enough replicas are prepared for this leader to append the split's stop-sign.
     pub(super) fn may_stop(&self, now: Instant, replica: &Replica) -> bool {
-        let Some(Requested { since, prepared_at: Some(prepared_at), .. }) = self.requested.as_deref() else {
+        let Some(Requested { prepared_at: Some(prepared_at), .. }) = self.requested.as_deref() else {
             return self.is_small(replica);
         };
-        if !replica.shares_progress {
-            // Followers do not report at this feature level, so allow them half as long again as this replica took.
-            return now >= *prepared_at + (prepared_at.saturating_since(*since) / 2).min(STRAGGLER_WAIT);
-        }
         let unprepared = self.unprepared(now, replica);
         2 * unprepared.len() < replica.replicas().len()
             && (now >= *prepared_at + STRAGGLER_WAIT
@@ -162,7 +158,7 @@ impl Splitter {
         self.next_step = if is_done { division.map(|_| now + PREPARED_TTL) } else { Some(now + STEP_PERIOD) };
         let Some(requested) = self.requested.as_mut().filter(|_| division == requested) else { return };
         requested.prepared_at = is_done.then(|| requested.prepared_at.unwrap_or(now));
-        if let Some(leader) = replica.leader_elsewhere().filter(|_| is_done && replica.shares_progress) {
+        if let Some(leader) = replica.leader_elsewhere().filter(|_| is_done) {
             let message = ViewMessage::Prepared { group: replica.id(), division: requested.division };
             sink.push_back(Out::View { to: vec![leader], message });
         }

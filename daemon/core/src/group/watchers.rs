@@ -199,7 +199,6 @@ pub(super) fn typed_changes(
     let response = changes(replica, pattern, from, from);
     let Response::Changes { next, events } = response else { return Ok(response) };
     let types: Vec<_> = store.watches().changed_types(pattern, from).take(events.len()).collect();
-    // An older node could not forward `TypedChanges`. A collection proves that the cluster has no such node.
     if types.iter().all(Option::is_none) {
         return Ok(Response::Changes { next, events });
     }

@@ -19,8 +19,7 @@ use std::net::SocketAddr;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
-use haystack_wire::level::Feature;
-use haystack_wire::link::{Features, LinkId};
+use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
 use haystack_wire::message::details::Details;
 use haystack_wire::message::health::{Finding, Term};
@@ -180,14 +179,10 @@ impl Control {
                 if let oversized @ [_, ..] = self.coordinator.oversized() {
                     cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Oversized(oversized.to_vec()));
                 }
-                if let Some(load) = self.status.redis_load
-                    && self.cluster.profiles().supported_by(from).has(Feature::Inspection)
-                {
+                if let Some(load) = self.status.redis_load {
                     cx.transport.reply_to_peer(cx.now, link, &PeerMessage::RedisLoad(load));
                 }
-                if let Some(footprint) = cx.worker.limiter.footprint()
-                    && cx.transport.endpoint().has_feature(link, Features::FOOTPRINTS)
-                {
+                if let Some(footprint) = cx.worker.limiter.footprint() {
                     cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Footprint(footprint));
                 }
                 if let Some(usage) = cx.worker.cache_usage() {

@@ -3,7 +3,6 @@
 use haystack_wire::frame::Class;
 use haystack_wire::ids::NodeId;
 use haystack_wire::keys::Rights;
-use haystack_wire::level::Feature;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::inspection::{Activity, ClientRate, Findings, KeyRate, PortQuestion, Question};
 use haystack_wire::message::{ForwardToken, PeerMessage, ServerMessage};
@@ -71,7 +70,6 @@ impl Inspector {
         } else if node == cluster.me() {
             self.handle(cx, asker, is_admin, question);
         } else if let Some(peer) = cx.transport.link_to(node)
-            && cluster.profiles().supported_by(node).has(Feature::Inspection)
             && cx.transport.hears(cx.now, node)
         {
             let token = ForwardToken(link.0);

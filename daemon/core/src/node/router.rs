@@ -9,7 +9,7 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::keys::Rights;
-use haystack_wire::link::{Features, LinkId};
+use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RouteHint};
 use haystack_wire::message::data::Response;
@@ -291,8 +291,7 @@ impl Router {
             Requester::Client(link) => ForwardToken(link.0),
             Requester::Peer(link, token) => self.relays.open(link, token),
         };
-        let takes_votes = cx.transport.endpoint().has_feature(link, Features::READ_VOTES);
-        let message = match cx.worker.vote_for(request.group, to).filter(|_| takes_votes) {
+        let message = match cx.worker.vote_for(request.group, to) {
             Some(vote) => PeerMessage::VotedForward { token, vote, request: request.clone() },
             None => PeerMessage::Forward { token, request: request.clone() },
         };

@@ -18,8 +18,7 @@ use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, LinkEnd, NodeId};
 use haystack_wire::keys::{KeyRing, Rights, Role};
 use haystack_wire::link::{
-    DATAGRAM_MAX_BYTES, Endpoint, EndpointConfig, Features, Limits, LinkEvent, LinkId, Remote, SendError,
-    Transmit,
+    DATAGRAM_MAX_BYTES, Endpoint, EndpointConfig, Limits, LinkEvent, LinkId, Remote, SendError, Transmit,
 };
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::broadcast::BroadcastMessage;
@@ -383,34 +382,25 @@ impl Transport {
     }
 
     pub(super) fn queue_heartbeat(&mut self, to: NodeId, heartbeat: &GroupHeartbeat, urgent: bool) {
-        if urgent
-            && LeaderCheck::replacing(heartbeat, self.me).is_some_and(|check| self.queue_check(to, check))
-        {
-            return;
+        if urgent && let Some(check) = LeaderCheck::replacing(heartbeat, self.me) {
+            return self.queue_check(to, check);
         }
         let queues = if urgent { &mut self.urgent_heartbeats } else { &mut self.heartbeats };
         queues.entry(to).or_default().push(*heartbeat);
     }
 
-    /// Queues a leader check. Returns false if the peer's release does not know leader checks.
-    fn queue_check(&mut self, to: NodeId, check: LeaderCheck) -> bool {
+    fn queue_check(&mut self, to: NodeId, check: LeaderCheck) {
         /// The initial capacity of a message, which avoids growing it in most loop iterations.
         const USUAL_CHECKS: usize = 32;
         let open =
             self.checks.iter_mut().find(|(peer, checks)| *peer == to && checks.len() < LEADER_CHECKS_LIMIT);
         if let Some((_, checks)) = open {
             checks.push(check);
-        } else if self
-            .link_to(to)
-            .is_some_and(|link| self.endpoint.has_feature(link, Features::LEADER_CHECKS))
-        {
+        } else {
             let mut checks = Vec::with_capacity(USUAL_CHECKS);
             checks.push(check);
             self.checks.push((to, checks));
-        } else {
-            return false;
         }
-        true
     }
 
     /// Sends a message that reads wait for, reliably and at the highest priority.

@@ -35,27 +35,20 @@ mod wall_clock;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::codec::decode_whole;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::keys::Rights;
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
-use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
-use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, Pattern, Query};
+use haystack_wire::message::data::Kind;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck, ReadVote};
-use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::forward::ForwardRequest;
-use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
-use haystack_wire::message::turn::Envelope;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
@@ -191,20 +184,9 @@ impl Worker {
         let kind = if let RequestBody::Command(bytes) = &request.body { Some(Kind::of(bytes)) } else { None };
         if kind.is_some_and(|kind| kind != Kind::Command)
             && let RequestBody::Command(command) = &request.body
+            && ForwardRequest::matches(command)
         {
-            if ForwardRequest::matches(command) {
-                return self.on_forward(now, to, rights, request, command);
-            }
-            if !self.level_allows(request.group, command) {
-                return self.refuse(to, request, Refusal::Malformed);
-            }
-            // The client has learned of the level before this leader, and repeats its call.
-            if !self.mode.level.has(Feature::Patches)
-                && self.groups.get(&request.group).is_some_and(Group::leads)
-                && is_ahead_of(self.mode.level, command)
-            {
-                return self.refuse(to, request, Refusal::Overloaded);
-            }
+            return self.on_forward(now, to, rights, request, command);
         }
         self.load.count(now, &to, request);
         if kind == Some(Kind::Query)
@@ -268,31 +250,6 @@ impl Worker {
         if self.submit(now, to, Rights::ALL, request) != Handled::Taken {
             self.refuse(to, request, Refusal::NotLeader);
         }
-    }
-
-    /// Whether the cluster's feature level allows this call or query. Only the leader checks. A store whose clock has
-    /// started has already applied such calls, which proves `Feature::Transactions` even if this node has not learned of that
-    /// level yet.
-    fn level_allows(&self, id: GroupId, command: &Bytes) -> bool {
-        if !self.mode.level.has(Feature::Forwarding) && Envelope::has_receipts(command)
-            || !self.mode.level.has(Feature::Chains) && Envelope::is_chained(command)
-            || !self.mode.level.has(Feature::Flushes) && Call::is_flush(command)
-            || !self.mode.level.has(Feature::Additions) && Call::is_add(command)
-            || LargeCall::feature(command).is_some_and(|feature| !self.mode.level.has(feature))
-        {
-            return !self.groups.get(&id).is_some_and(Group::leads);
-        }
-        if self.mode.level.has(Feature::Collections) {
-            return true;
-        }
-        if exceeds_level(command, self.mode.level) {
-            // Likewise, a store with collections proves their level.
-            let has_collections =
-                |group: &Group| group.store().is_some_and(|store| store.keys().has_collections());
-            return self.groups.get(&id).is_none_or(|group| !group.leads() || has_collections(group));
-        }
-        let is_unused = |group: &Group| group.leads() && group.store().is_none_or(|store| store.clock() == 0);
-        self.mode.level.has(Feature::Transactions) || !self.groups.get(&id).is_some_and(is_unused)
     }
 
     /// Passes the answer to an [`Out::Call`] to the group that made it.
@@ -364,9 +321,7 @@ impl Worker {
 
     /// Whether clients should send their reads through a voter near them. With leases, the leader alone is faster.
     pub(super) fn takes_votes(&self) -> bool {
-        self.mode.level.has(Feature::ReadVotes)
-            && self.config.read_lease.is_zero()
-            && !self.fitness.of(self.me).is_avoided()
+        self.config.read_lease.is_zero() && !self.fitness.of(self.me).is_avoided()
     }
 
     /// Handles the vote that came with the request that was just submitted.
@@ -489,7 +444,7 @@ impl Worker {
                 && let Some(rows) = group.rows_mut()
             {
                 rows.set_rules(self.caches.rulebook.as_ref());
-                self.exchange.watch(now, self.me, group, self.mode.level);
+                self.exchange.watch(now, self.me, group);
             }
             if let Some(journal) = &mut self.journal {
                 journal.record(group);
@@ -582,9 +537,6 @@ impl Worker {
 
     pub(super) fn set_mode(&mut self, mode: ClusterMode) {
         let old = core::mem::replace(&mut self.mode, mode);
-        if old.level != mode.level {
-            self.assign_budgets();
-        }
         if self.caches.rulebook.is_some() && old != mode {
             self.review_caches();
         }
@@ -655,79 +607,4 @@ impl Worker {
 
 const fn is_refused_as_full(output: &Out) -> bool {
     matches!(output, Out::Reply { reply: Reply { outcome: Outcome::Refused(Refusal::Full), .. }, .. })
-}
-
-/// Whether a call or query uses a feature that was added after `Feature::Transactions`, and that `level` lacks.
-fn exceeds_level(command: &Bytes, level: Level) -> bool {
-    if Query::is_wait(command) {
-        return !level.has(Feature::Collections);
-    }
-    if BackupRequest::matches(command) {
-        return !level.has(Feature::Backups);
-    }
-    if Query::is_watch(command) {
-        return !level.has(Feature::HigherLimits)
-            && matches!(decode_whole(command, "query"), Ok(Query::Watch { pattern: Pattern::Feed(_), .. }));
-    }
-    if Kind::of(command) == Kind::Query {
-        if matches!(decode_whole(command, "query"), Ok(Query::ListTyped { .. } | Query::Census { .. })) {
-            return !level.has(Feature::Collections);
-        }
-        // An older node that forwards the query could not decode the reply.
-        return !level.has(Feature::HigherLimits) && queried_keys(command) > LEVEL_3_OPERATIONS_MAX;
-    }
-    let call = Envelope::open(command).map_or_else(|| command.clone(), |envelope| envelope.call);
-    !level.has(Feature::HigherLimits)
-        && decode_whole::<Call>(&call, "call").is_ok_and(|call| call.exceeds_level_3())
-}
-
-/// Whether a call has a date or a patch that this feature level does not allow.
-fn is_ahead_of(level: Level, command: &Bytes) -> bool {
-    let call = Envelope::open(command).map_or_else(|| command.clone(), |envelope| envelope.call);
-    Kind::of(&call) == Kind::Call
-        && decode_whole::<Call>(&call, "call").is_ok_and(|call| {
-            !level.has(Feature::Dates) && call.has_date() || !level.has(Feature::Patches) && call.has_patch()
-        })
-}
-
-/// The number of keys that an encoded query or turn request lists.
-fn queried_keys(query: &Bytes) -> usize {
-    if KeyRequest::matches(query) {
-        return decode_whole::<KeyRequest>(query, "turn").map_or(0, |request| request.keys().count());
-    }
-    match decode_whole(query, "query") {
-        Ok(Query::Read { keys } | Query::Observe { keys }) => keys.len(),
-        _ => 0,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use haystack_wire::codec::encode_whole;
-    use haystack_wire::message::data::Wanted;
-    use haystack_wire::message::turn::TurnRequest;
-
-    use super::*;
-
-    #[test]
-    fn queries_and_turn_requests_with_long_key_lists_exceed_level_3() {
-        for extra in [0, 1] {
-            let keys =
-                || vec![Wanted { key: "k".into(), needs_value: false }; LEVEL_3_OPERATIONS_MAX + extra];
-            for query in [
-                encode_whole(&Query::Read { keys: keys() }),
-                encode_whole(&Query::Observe { keys: keys() }),
-                encode_whole(&TurnRequest::Fetch { is_peek: true, keys: keys(), selections: Vec::new() }),
-                encode_whole(&TurnRequest::Take {
-                    turn: 1,
-                    hold_ms: 1,
-                    keys: keys(),
-                    selections: Vec::new(),
-                }),
-            ] {
-                assert_eq!(exceeds_level(&query, Feature::Transactions.level()), extra > 0);
-                assert!(!exceeds_level(&query, Feature::HigherLimits.level()));
-            }
-        }
-    }
 }

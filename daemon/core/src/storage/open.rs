@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use haystack_wire::history::covering;
 use haystack_wire::ids::{Boot, ClusterId, GroupId, NodeId};
-use haystack_wire::level::Feature;
 use haystack_wire::message::copies::Inventory;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::SyncMark;
@@ -184,16 +183,6 @@ impl Opener<'_> {
             data.contents.irreplaceable().find(|(view, _)| !discarded.contains(&view.group))
         {
             return Err(error.clone());
-        }
-        // A leader of the first release cannot rebuild a single lost replica, but it does replace a whole node, so take
-        // a new ID.
-        let may_be_old = |view: &ViewStart| {
-            !data.contents.metadata.peers.mode.level.has(Feature::Profiles)
-                && !view.replicas.iter().all(NodeId::is_durable)
-        };
-        if let Some((_, error)) = data.contents.lost.iter().find(|(view, _)| may_be_old(view)) {
-            self.notices.push(Notice::Damaged(error.clone()));
-            return self.renew(persisted, false);
         }
         self.resume(persisted, data)
     }

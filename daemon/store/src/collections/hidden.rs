@@ -1,7 +1,7 @@
 //! The rows that a cut has taken from a stream, and that its slices have yet to free.
 //!
 //! Freeing a million rows takes a thousand slices of a large commit, and a stream's writers should not wait for those.
-//! From feature level 6, a cut of a stream that outlasts its first slice is therefore recorded in the head. That slice
+//! A cut of a stream that outlasts its first slice is therefore recorded in the head. That slice
 //! also applies the key's last edit and unlocks it. Later slices free the rows without changing the version, and the
 //! command is answered after the last. Reads leave the hidden rows out of their results, ranks and counts.
 //!

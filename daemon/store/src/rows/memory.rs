@@ -10,37 +10,29 @@
 //! it. The size of a database or a cache is its unpacked size, less the mean saving per record that packing achieves in
 //! its trees.
 //!
-//! A leader estimates a peer's replicas from its own, and corrects that by the saving that the peer reports. Below
-//! feature level 7, every node counts the unpacked size, because its peers may run a release without blocks, or return to
-//! one.
+//! A leader estimates a peer's replicas from its own, and corrects that by the saving that the peer reports.
 
 use super::Rows;
 use crate::caches::{Load, Weight};
-use crate::split_tree::SplitTree;
 use crate::tables::Table;
 
 impl Rows {
-    #[inline]
-    fn memory_of_tree(&self, tree: &SplitTree) -> u64 {
-        if self.limits.counts_unpacked { tree.size().unpacked() } else { tree.memory() }
-    }
-
     /// The memory of the user's records, with their deadlines and the heads of their collections.
     #[inline]
     pub(crate) fn memory_of_keys(&self) -> u64 {
-        self.memory_of_tree(self.records().tree)
+        self.records().tree.memory()
     }
 
     /// The memory of [separate](Table::SEPARATE) tables.
     #[inline]
     pub(crate) fn memory_of_tables<const N: usize>(&self, tables: [Table; N]) -> u64 {
-        tables.iter().map(|table| self.memory_of_tree(self.table(*table).tree)).sum()
+        tables.iter().map(|table| self.table(*table).tree.memory()).sum()
     }
 
     /// The memory that packing saves, as far as it is counted.
     pub(crate) fn saved_memory(&self) -> u64 {
         let counted = self.trees.iter().filter(|tree| !core::ptr::eq(*tree, self.table(Table::Feeds).tree));
-        counted.map(|tree| tree.size().unpacked() - self.memory_of_tree(tree)).sum()
+        counted.map(|tree| tree.size().unpacked() - tree.memory()).sum()
     }
 
     /// Estimates the memory of some keys. Keys share their blocks, so each record is credited with the mean saving of its tree.
@@ -48,7 +40,7 @@ impl Rows {
         let share = |(table, load): (Option<Table>, Load)| {
             let tree = self.trees.get(table).tree;
             let whole = Load::of(tree.size());
-            let memory = i128::from(self.memory_of_tree(tree));
+            let memory = i128::from(tree.memory());
             let unpacked = i128::from(load.unpacked);
             let saved = (i128::from(whole.unpacked) - memory) * i128::from(load.records)
                 / i128::from(whole.records.max(1));

@@ -1,6 +1,6 @@
 //! Changes parts of a string in place.
 //!
-//! From feature level 6, commands such as `SETBIT` and `APPEND` read and write only parts of a string above 16 KiB. Their
+//! Commands such as `SETBIT` and `APPEND` read and write only parts of a string above 16 KiB. Their
 //! commit carries a *patch*: the new length, and bytes at offsets (`wire/src/message/patch.rs`). The string remains one
 //! record with one buffer, so every other reader sees an ordinary value. A full store admits a patch that does not
 //! lengthen its string.

@@ -218,12 +218,12 @@ pub(crate) fn a_lease_across_a_restart(seed: u64, mutations: Mutations) -> Check
     finish(&mut sim)
 }
 
-/// The feature level cannot be raised while a version 0.1.0 node is a member. Once the level is raised, such nodes
-/// cannot join.
+/// The feature level cannot be raised while a node of the previous release is a member. Once the level is raised, such
+/// nodes cannot join.
 pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(3, 1);
     scenario.storage = None;
-    scenario.first_release = vec![2, 3];
+    scenario.previous_release = vec![2, 3];
     scenario.shape.joiners = vec![Joiner { starts: 0, provisioning: Provisioning::Own, seeds: vec![0] }];
     let mut sim = lab::start(seed, scenario, mutations)?;
     let raise = |sim: &mut Cluster| {
@@ -240,11 +240,11 @@ pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Che
     let level = |world: &World| world.record.references.directory().mode().level;
     let is_raised = raise(&mut sim)?;
     ensure!(
-        !is_raised && level(&sim.world) == Level::FIRST,
+        !is_raised && level(&sim.world) == Level::OLDEST,
         Configuration,
         "the feature level was raised above what a member supports"
     );
-    sim.world.scenario.first_release = vec![3];
+    sim.world.scenario.previous_release = vec![3];
     let old = sim.world.id_at(2);
     sim.world.restart(2);
     sim.await_state("the upgraded node has taken over", |world| {

@@ -99,10 +99,8 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     if world.scenario.memory_ceiling.is_none() && (world.scenario.crowded_hosts >> (host % 64)) & 1 == 1 {
         config.memory = crowded_budget();
     }
-    if world.scenario.first_release.contains(&host) {
-        config.feature_level = Level::FIRST;
-    } else if world.scenario.previous_release.contains(&host) {
-        config.feature_level = Level::LATEST.previous();
+    if world.scenario.previous_release.contains(&host) {
+        config.feature_level = Level::OLDEST;
     }
     config.first_level = world.scenario.first_level;
     config.finalize_after = world.scenario.finalize_after;

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use haystack_client_core::{Error, Wait};
+use haystack_client_core::Error;
 use haystack_wire::Instant;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::directory::PartitionMap;
@@ -84,8 +84,9 @@ impl Driver {
     pub(super) fn connect(&mut self) -> Result<(), Error> {
         let deadline = self.deadline();
         while !self.io.is_connected() {
-            if self.io.now() >= deadline {
-                return Err(Error::Unreachable(Wait::Connection));
+            let now = self.io.now();
+            if now >= deadline || self.io.client.is_incompatible(now) {
+                return Err(Error::Unreachable(self.io.client.connection_wait(now)));
             }
             self.turn(deadline)?;
         }

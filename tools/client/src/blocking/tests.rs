@@ -9,9 +9,11 @@ use haystack_client_core::{Error, Ticket, Wait};
 use haystack_fake::Script;
 use haystack_fake::cluster::Cluster;
 use haystack_wire::Instant;
+use haystack_wire::datagram::Levels;
 use haystack_wire::ids::{NetworkId, NodeId};
 use haystack_wire::keys::{KeyRing, new_cluster_key};
-use haystack_wire::link::EndpointConfig;
+use haystack_wire::level::Level;
+use haystack_wire::link::{EndpointConfig, FEATURES, Limits};
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Expect, Reply, RequestBody};
 use haystack_wire::message::{ClientMessage, ServerMessage};
@@ -249,6 +251,27 @@ fn an_unanswered_write_times_out_as_unknown_and_can_be_resolved() {
     assert!(matches!(connection.resolve(&ticket).unwrap(), Resolved::Applied { .. }));
     let never = Ticket { seq: ticket.seq + 1, ..ticket };
     assert_eq!(connection.resolve(&never).unwrap(), Resolved::NeverApplies);
+}
+
+#[test]
+fn a_daemon_of_an_incompatible_release_is_reported_without_waiting_for_the_timeout() {
+    let later = Level::LATEST.number() + 1;
+    let old = Limits { features: FEATURES >> 1, ..Limits::default() };
+    let new = Limits { levels: Some(Levels { oldest: later, latest: later + 1 }), ..Limits::default() };
+    for (limits, wait, remedy) in [
+        (old, Wait::DaemonUpgrade, "it needs an upgrade of haystackd"),
+        (new, Wait::ClientUpgrade, "it needs an upgrade of this client"),
+    ] {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let node = NodeId([1; 16]);
+        let cluster = Cluster::new(1, 4, &[(node, socket.local_addr().unwrap())]);
+        let network = NetworkId::of_cluster("test");
+        let config = EndpointConfig { limits, network, ..haystack_fake::config(node) };
+        let daemon = Daemon::start(socket, config, Arc::new(Mutex::new(Store { cluster, is_silent: false })));
+        let error = Connection::connect(options(&daemon).timeout(Duration::from_secs(3600))).err().unwrap();
+        assert_eq!(error, Error::Unreachable(wait));
+        assert!(error.to_string().contains(remedy), "{error}");
+    }
 }
 
 #[test]

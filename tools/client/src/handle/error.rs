@@ -136,8 +136,7 @@ impl ClientError {
         }
     }
 
-    /// Converts the error of a request that needs feature level 3. A cluster below that level refuses such requests as
-    /// `Malformed`.
+    /// Converts the error of a transaction or query. A leader refuses as `Malformed` what its feature level lacks.
     pub(super) fn of_data(error: Error) -> Self {
         match error {
             Error::Refused(Refusal::Malformed) => Self::FeatureLevel,

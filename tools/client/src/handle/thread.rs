@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
-use haystack_client_core::{Error, Wait};
+use haystack_client_core::Error;
 use haystack_wire::Instant;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::directory::PartitionMap;
@@ -272,7 +272,9 @@ impl Thread {
                     io.map().map(|map| Output::Map(Box::new(map.clone())))
                 }
                 Work::Connect if io.is_connected() => Ok(Output::Connected),
-                _ if is_late => Err(Error::Unreachable(Wait::Connection)),
+                _ if is_late || !io.is_connected() && io.client.is_incompatible(now) => {
+                    Err(Error::Unreachable(io.client.connection_wait(now)))
+                }
                 _ => return !call.reply.is_closed(),
             };
             send(&call.reply, result.map_err(ClientError::from));

@@ -14,7 +14,7 @@ use super::{ClientError, own};
 ///
 /// It is atomic and strictly serializable, also across partitions. Each operation sees the earlier ones. A transaction
 /// has at most 1,000,000 operations, writes 129 MiB and reads 256 MiB. One with over 100,000 conditions and operations,
-/// 32,000 keys, 3.5 MiB or a value over 1.5 MiB is *large*. It needs feature level 5 and the rights to read and to write,
+/// 32,000 keys, 3.5 MiB or a value over 1.5 MiB is *large*. It needs the rights to read and to write,
 /// and [`resolve`](super::Client::resolve) reports it without results.
 ///
 /// ```

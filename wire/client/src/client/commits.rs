@@ -61,7 +61,7 @@ impl Client {
             Some(Data::Part(Part { call: Call::Prepare { .. }, .. })) => {
                 let map = self.servers.map.as_ref();
                 if let Some((parent, releases, step)) =
-                    prepare::end(now, (key, &op), outcome, &mut self.ops, map, &mut self.transactions)
+                    prepare::end(now, (key, &op), outcome, &mut self.ops, map)
                 {
                     self.send_releases(now, releases);
                     self.follow(now, parent, step);
@@ -200,7 +200,7 @@ impl Client {
         let is_unknown = matches!(outcome, Err(Error::Unknown(_)));
         if self.oversized.is_allowed && coordinator.may_succeed_as_large(&outcome) {
             let transaction = core::mem::take(&mut coordinator.transaction);
-            self.oversized.start(now, id, transaction, (false, bytes), outcome, deadline);
+            self.oversized.start(now, id, transaction, (false, bytes), deadline);
             self.drive_job(now, id);
         } else {
             self.oversized.hand_back(
@@ -333,14 +333,13 @@ impl Client {
         }
     }
 
-    /// Begins a transaction that one log entry cannot hold, for the given reason.
+    /// Begins a transaction that one log entry cannot hold.
     #[cold]
     pub(super) fn submit_oversized(
         &mut self,
         now: Instant,
         transaction: Transaction,
         is_plain: bool,
-        reason: Invalid,
         deadline: Instant,
     ) -> Result<OpId, Error> {
         check_large(&transaction, &self.ledger.limits).map_err(Invalid::into_error)?;
@@ -350,14 +349,7 @@ impl Client {
         placeholder.bytes = bytes;
         let key = self.ledger.register(placeholder, &mut self.ops, &mut self.stats)?;
         self.take(key);
-        self.oversized.start(
-            now,
-            key.id(),
-            transaction,
-            (is_plain, bytes),
-            Err(reason.into_error()),
-            deadline,
-        );
+        self.oversized.start(now, key.id(), transaction, (is_plain, bytes), deadline);
         self.drive_job(now, key.id());
         self.advance_jobs(now);
         Ok(key.id())
@@ -377,14 +369,7 @@ impl Client {
         let Op { session, bytes, deadline, .. } = *op;
         self.take(key);
         self.settle(now, session, false);
-        self.oversized.start(
-            now,
-            key.id(),
-            transaction,
-            (true, bytes),
-            Err(Error::Refused(LONG_VALUE)),
-            deadline,
-        );
+        self.oversized.start(now, key.id(), transaction, (true, bytes), deadline);
         self.drive_job(now, key.id());
     }
 

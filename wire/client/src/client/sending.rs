@@ -6,7 +6,7 @@ use haystack_wire::link::SendError;
 use haystack_wire::message::client::Refusal;
 
 use super::Client;
-use crate::error::Error;
+use crate::error::{Error, Wait};
 use crate::groups::Ready;
 use crate::key::Key;
 use crate::large::{RESTART_PAUSE, Run};
@@ -42,6 +42,9 @@ impl Client {
             Step::Late => self.stats.late += 1,
             Step::Answer(answer) => self.complete(now, key, Ok(answer)),
             Step::DataAnswer(answer) => self.complete_data(now, key, Ok(answer)),
+            Step::Fail(Error::Unreachable(Wait::Connection)) => {
+                self.complete(now, key, Err(Error::Unreachable(self.servers.connection_wait(now))))
+            }
             Step::Fail(error) => self.complete(now, key, Err(error)),
             Step::Reroute => self.route_again(now, key),
             Step::BackOff(reason) => {
@@ -224,7 +227,6 @@ impl Client {
             bind(map, entry.op);
             if matches!(entry.op.work, Work::Data(_))
                 && let Some(step) = self.transactions.start(
-                    now,
                     &mut entry,
                     map,
                     self.finishes.in_flight,

@@ -10,8 +10,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::Version;
 use haystack_wire::message::data::{
-    Action, Condition, EventKind, Expiry, Item, LEVEL_3_TTL_MAX_MS, Op, OpResult, Pattern, Test, Transaction,
-    Verdict,
+    Action, Condition, EventKind, Expiry, Item, Op, OpResult, Pattern, Test, Transaction, Verdict,
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::time::earliest;
@@ -23,6 +22,8 @@ use crate::error::{Error, Ticket};
 
 /// The minimum time to live of a lock. To survive a failover, a lock needs a time to live of a few seconds.
 pub const LEASE_TTL_MIN: Duration = Duration::from_millis(100);
+/// The longest time to live of a lease: 10 years.
+const LEASE_TTL_MAX_MS: u64 = 3653 * 24 * 3600 * 1000;
 /// The holder treats the lock as lost this long before the key expires. A further 1 % of the time to live is subtracted
 /// for clock drift.
 const MARGIN: Duration = Duration::from_millis(2);
@@ -115,7 +116,7 @@ impl Lease {
     /// If `ttl` is below [`LEASE_TTL_MIN`] or above 10 years.
     pub fn new(name: Bytes, owner: Bytes, ttl: Duration, waits: bool) -> Result<Self, Invalid> {
         let ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        if ttl < LEASE_TTL_MIN || ms > LEVEL_3_TTL_MAX_MS {
+        if ttl < LEASE_TTL_MIN || ms > LEASE_TTL_MAX_MS {
             return Err(Invalid::Ttl { ms, min_ms: LEASE_TTL_MIN.as_millis() as u64 });
         }
         Ok(Self {
@@ -315,7 +316,7 @@ impl Lease {
             Some(_) if !self.waits => self.enter(LeaseState::Taken { owner: item.value }),
             Some(ms) => {
                 // Try again when the holder's key expires, unless a watch event has already scheduled a retry.
-                self.due.get_or_insert(now + Duration::from_millis(ms.min(LEVEL_3_TTL_MAX_MS)));
+                self.due.get_or_insert(now + Duration::from_millis(ms.min(LEASE_TTL_MAX_MS)));
                 self.watcher.take_if(|watcher| watcher.error().is_some());
                 self.watcher.get_or_insert_with(|| Watcher::new(Pattern::Key(self.name.clone())));
             }

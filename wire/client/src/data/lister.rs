@@ -7,7 +7,6 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::ClusterId;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Listed, Pattern, Query, Response, TypedEntry};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::slot::slot_of;
@@ -62,8 +61,6 @@ struct Cursor {
     limit: usize,
     /// Whether the last page was dropped to save memory. The next page is then always kept.
     was_dropped: bool,
-    /// Whether the leader has refused a typed page, so that this page is requested without types.
-    lacks_types: bool,
 }
 
 fn size(entry: &TypedEntry) -> usize {
@@ -81,7 +78,6 @@ impl Lister {
             more: true,
             limit: PAGE_MIN,
             was_dropped: false,
-            lacks_types: false,
         };
         Self {
             prefix,
@@ -132,7 +128,7 @@ impl Lister {
         self.in_flight += 1;
         let prefix = self.prefix.clone();
         let values = self.values;
-        let query = if self.is_typed && !self.cursors[index].lacks_types {
+        let query = if self.is_typed {
             Query::ListTyped { slots, prefix, after, limit, values }
         } else {
             Query::List { slots, prefix, after, limit, values }
@@ -145,18 +141,12 @@ impl Lister {
     pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
         let index = tag as usize;
         self.in_flight -= 1;
-        let was_typed = self.is_typed && !core::mem::take(&mut self.cursors[index].lacks_types);
         match outcome {
             Ok(Answer::Response(Response::Page { entries, more, .. })) => {
                 self.on_page(index, entries.into_iter().map(TypedEntry::from).collect(), more)
             }
             Ok(Answer::Response(Response::TypedPage { entries, more, .. })) => {
                 self.on_page(index, entries, more)
-            }
-            // Below feature level 4, all keys hold strings. The level may be raised before the following page.
-            Err(Error::Refused(Refusal::Malformed)) if was_typed => {
-                self.cursors[index].lacks_types = true;
-                self.empty.push_back(index);
             }
             Ok(Answer::Response(Response::Skipped(key))) => {
                 let cursor = &mut self.cursors[index];

@@ -1,4 +1,4 @@
-//! The requests of feature level 3, their answers and their limits.
+//! Transactions and queries, their answers and their limits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,14 +23,14 @@ use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use thiserror::Error;
 
 use crate::config::Limits;
-use crate::error::{Error, Ticket, Usage, level_advice};
+use crate::error::{Error, Ticket, Usage};
 use crate::operation::OpId;
 
 /// An upper bound on the bytes that an `Execute` adds to its encoded transaction, not counting keys locked in other
 /// partitions.
 pub(crate) const EXECUTE_OVERHEAD: usize = 64;
 
-/// An operation of feature level 3. A cluster below that level refuses it as `Malformed`.
+/// A transaction, a query, or a step of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Request {
@@ -46,7 +46,7 @@ pub enum Request {
     /// Queries one partition. Answered by [`Answer::Response`]. It fails with [`Usage::NoPartition`] if no partition has
     /// exactly the slots of a `List`, `Count` or `Watch`, or all keys of a `Read` or `Observe`.
     Query(Query),
-    /// A step of a [`Backup`](super::Backup), which needs feature level 4. Answered by [`Answer::Backup`].
+    /// A step of a [`Backup`](super::Backup). Answered by [`Answer::Backup`].
     Backup(Box<BackupRequest>),
     /// Reads or reserves keys of one partition before a [`Self::Commit`]. Answered and routed like an `Observe` query.
     Turn(TurnRequest),
@@ -54,10 +54,9 @@ pub enum Request {
     /// sets it on the calls that it sends in parallel.
     Commit(Transaction, CommitOptions),
     /// Like [`Self::Commit`], but refused as `Forbidden` if one of the absent keys may have been set meanwhile. The
-    /// transaction must write, and have a condition on each of those keys. Leaders before version 0.3.0 refuse it as
-    /// `Malformed`.
+    /// transaction must write, and have a condition on each of those keys.
     Guarded(Transaction, CommitOptions, Absences),
-    /// Hands a command to the executor beside a partition's leader, at most once. It needs feature level 5 and all
+    /// Hands a command to the executor beside a partition's leader, at most once. It needs all
     /// rights. Answered by [`Answer::Forwarded`], or by [`Answer::NeverApplies`] if it was fenced or there is no executor.
     Forward {
         /// The key that selects the partition.
@@ -67,19 +66,19 @@ pub enum Request {
     },
     /// Like [`Self::Commit`], and if the verdict is `Then`, caches the replies of forwarded commands. If the home
     /// partition cannot use the numbers of some receipts, nothing changes, and the verdict is `Otherwise` with their
-    /// positions as `Number` results. Receipts need feature level 5 and all rights. If a key of another partition is busy,
+    /// positions as `Number` results. Receipts need all rights. If a key of another partition is busy,
     /// the answer may be [`Answer::NeverApplies`].
     CommitFor(Transaction, CommitOptions, Vec<Receipt>),
     /// Like [`Self::Guarded`] and [`Self::CommitFor`] together, and after predecessors.
     CommitWith(Transaction, CommitOptions, Box<Riders>),
-    /// Commits any amount of data at most once, in one partition or across several. It needs feature level 5. Answered by
+    /// Commits any amount of data at most once, in one partition or across several.  Answered by
     /// [`Answer::Executed`] without results: `Then`, or `Otherwise` if a condition has failed. Its position is the version
     /// of the last write to the commit's highest slot.
     ///
     /// The time until the deadline limits each stall, not the whole commit. It fails with [`Usage::NoPartition`] if it
     /// moves a collection between partitions.
     Large(Box<LargeCommit>),
-    /// For the Redis gateway: uses a tracker, which needs feature level 6. Answered by [`Answer::Response`].
+    /// For the Redis gateway: uses a tracker. Answered by [`Answer::Response`].
     #[doc(hidden)]
     Track(Box<TrackRequest>),
 }
@@ -93,11 +92,11 @@ pub struct Riders {
     /// See [`Request::CommitFor`]. Without a list, the client waits for the busy keys of other partitions.
     pub receipts: Option<Vec<Receipt>>,
     /// Transactions of this client, by their [numbers](crate::Client::number), that must have succeeded in the same
-    /// partition. Otherwise the verdict is `Otherwise`. They need feature level 6 and all rights, and a full partition
+    /// partition. Otherwise the verdict is `Otherwise`. They need all rights, and a full partition
     /// refuses them as `Forbidden`.
     pub after: Vec<Predecessor>,
     /// Whether the leader refuses the commit as `Forbidden` if it would wait for a key, or would probably find a tested
-    /// version changed. A conflict then takes no round of consensus. Leaders before version 0.5.0 may let it wait or fail.
+    /// version changed. A conflict then takes no round of consensus.
     pub is_tentative: bool,
     /// For the Redis gateway: is sent in place of the transaction, which must write one key of the same slot.
     #[doc(hidden)]
@@ -200,7 +199,7 @@ pub enum Invalid {
     #[error(transparent)]
     Usage(#[from] Usage),
     /// The transaction has too many conditions and operations.
-    #[error("the transaction has {count} conditions and operations; the maximum is {limit}{}", level_advice(*.limit <= OPERATIONS_MAX))]
+    #[error("the transaction has {count} conditions and operations; the maximum is {limit}")]
     TooManyOperations {
         /// The number of conditions and operations, counting both branches.
         count: usize,
@@ -208,7 +207,7 @@ pub enum Invalid {
         limit: usize,
     },
     /// The transaction's keys and values are too large together.
-    #[error("the transaction has {bytes} bytes; the maximum is {limit}{}", level_advice(*.limit == TRANSACTION_BYTES_MAX - EXECUTE_OVERHEAD))]
+    #[error("the transaction has {bytes} bytes; the maximum is {limit}")]
     TooLarge {
         /// The transaction's encoded length in bytes.
         bytes: usize,
@@ -242,7 +241,7 @@ pub enum Invalid {
         limit: usize,
     },
     /// A transaction or query has too many distinct keys.
-    #[error("the request has {count} keys; the maximum is {limit}: split it{}", level_advice(true))]
+    #[error("the request has {count} keys; the maximum is {limit}: split it")]
     TooManyKeys {
         /// The number of keys.
         count: usize,

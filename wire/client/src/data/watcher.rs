@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, HistoryId, LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Event, EventKind, Pattern, Query, Response};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Type;
@@ -60,8 +59,8 @@ struct Cursor {
     events: VecDeque<(Slot, Event, Option<Type>)>,
     /// The position after `events`.
     next: LogIndex,
-    /// An answer with an empty value, which may stand for a collection. The next request repeats it with types.
-    untyped: Option<(LogIndex, Vec<Event>)>,
+    /// Whether an answer had an empty value, which may stand for a collection. The next request repeats it with types.
+    lacks_types: bool,
 }
 
 impl Cursor {
@@ -73,7 +72,7 @@ impl Cursor {
             is_failing: false,
             events: VecDeque::new(),
             next: position.index,
-            untyped: None,
+            lacks_types: false,
         }
     }
 
@@ -185,7 +184,7 @@ impl Watcher {
         let slots = partition.slots();
         let history = cursor.position.history;
         let pattern = self.pattern.clone();
-        let query = if cursor.untyped.is_some() {
+        let query = if cursor.lacks_types {
             Query::ChangesTyped { slots, history, pattern, from: cursor.position.index }
         } else {
             let wait_ms = if cursor.is_answered { self.wait_ms } else { 0 };
@@ -212,8 +211,8 @@ impl Watcher {
             Ok(Answer::Response(Response::Changes { next, events })) => {
                 let is_empty_put =
                     |event: &Event| matches!(&event.kind, EventKind::Put(value) if value.is_empty());
-                if self.needs_types && cursor.untyped.is_none() && events.iter().any(is_empty_put) {
-                    cursor.untyped = Some((next, events));
+                if self.needs_types && !cursor.lacks_types && events.iter().any(is_empty_put) {
+                    cursor.lacks_types = true;
                     self.idle.push_back(index);
                 } else {
                     self.accept(index, next, events, Vec::new());
@@ -221,11 +220,6 @@ impl Watcher {
             }
             Ok(Answer::Response(Response::TypedChanges { next, events, types })) => {
                 self.accept(index, next, events, types)
-            }
-            // A cluster that still has a daemon of version 0.1.0 has no collections.
-            Err(Error::Refused(Refusal::Malformed)) if cursor.untyped.is_some() => {
-                let (next, events) = cursor.untyped.take().unwrap_or_default();
-                self.accept(index, next, events, Vec::new());
             }
             // A watch that has not started cannot have missed events. The map's history ID was out of date, so retry.
             Ok(Answer::Response(Response::HistoryLost)) if !cursor.is_answered && !self.is_resumed => {
@@ -249,7 +243,7 @@ impl Watcher {
         self.unanswered -= usize::from(!core::mem::replace(&mut cursor.is_answered, true));
         self.last_error = None;
         cursor.is_failing = false;
-        cursor.untyped = None;
+        cursor.lacks_types = false;
         cursor.fill(next, events, types);
         if cursor.events.is_empty() { self.idle.push_back(index) } else { self.ready.push_back(index) }
     }

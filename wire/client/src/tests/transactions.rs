@@ -302,20 +302,6 @@ fn a_waiting_transaction_starts_over_before_its_locks_time_out() {
 }
 
 #[test]
-fn an_old_leader_is_remembered_and_fails_only_commits_with_options() {
-    let mut sim = ClientSim::ready(4);
-    sim.daemons[0].rule = Some(Box::new(|request| {
-        (has_envelope(request) && request.group.0 == 1).then_some(Act::Refuse(Refusal::Malformed))
-    }));
-    for (number, envelopes) in [(1, 2), (2, 2), (3, 4)] {
-        assert_eq!(verdict(sim.request(increment(&[0, 2, 6]), 100)), numbers(number, 3));
-        assert_eq!(sim.daemons[0].seen.iter().filter(|request| has_envelope(request)).count(), envelopes);
-        sim.run(6000);
-    }
-    assert_eq!(sim.request(merged(increment(&[0, 2, 6])), 100), Err(Error::Refused(Refusal::Malformed)));
-}
-
-#[test]
 fn a_commit_that_is_refused_after_an_unanswered_attempt_is_fenced_promptly() {
     for refusal in [Refusal::Forbidden, Refusal::Malformed] {
         for (first, expected) in

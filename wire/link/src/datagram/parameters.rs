@@ -3,12 +3,13 @@
 //! | Type | Parameter | Value |
 //! |---|---|---|
 //! | `8001` | versions | lowest u8, highest u8 |
-//! | `0002` | features | u64: the bits that `wire/link/src/config.rs` defines. A link uses the features that both ends advertise |
+//! | `0002` | features | u64: bits, of which the lowest eleven must be set |
 //! | `8003` | random | 16 bytes: random a in a HELLO, random b in a WELCOME |
 //! | `0004` | cookie | up to 64 bytes |
 //! | `0005` | reset token | 16 bytes; absent if the link is unencrypted |
 //! | `8006` | session | u64, in a WELCOME: the responder's current session with the initiator, or 0 for none |
 //! | `8007` | message | bytes |
+//! | `0008` | levels | lowest u32, highest u32: the feature levels that the sender works with |
 //! | `2a00`-`2aff` | grease | reserved; used to pad a HELLO |
 
 use bytes::BufMut;
@@ -25,17 +26,29 @@ pub(super) const COOKIE_TYPE: u16 = 4;
 const RESET_TOKEN_TYPE: u16 = 5;
 const SESSION_TYPE: u16 = CRITICAL | 6;
 const MESSAGE_TYPE: u16 = CRITICAL | 7;
+pub(super) const LEVELS_TYPE: u16 = 8;
 /// The first of 256 types that are reserved for padding (GREASE).
 pub(super) const GREASE_TYPE: u16 = 0x2a00;
 const PARAMETER_HEADER_BYTES: usize = 4;
+
+/// The feature levels that a program works with. Two programs may link if they have one in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Levels {
+    /// The lowest level that the other end must support.
+    pub oldest: u32,
+    /// The highest level that the program supports.
+    pub latest: u32,
+}
 
 /// The parameters of a long datagram. Each occurs at most once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Parameters<'a> {
     /// The wire versions that the sender supports. Required in HELLO and WELCOME.
     pub versions: Option<Versions>,
-    /// Optional abilities of the sender, as bits.
+    /// The sender's [feature bits](crate::FEATURES).
     pub features: Option<u64>,
+    /// The sender's feature levels, in a HELLO, RETRY or WELCOME. Release 0.6.0 sends none.
+    pub levels: Option<Levels>,
     /// The sender's contribution to key derivation: `random_a` in a HELLO, `random_b` in a WELCOME.
     pub random: Option<[u8; 16]>,
     /// The cookie of a RETRY, which the initiator echoes in its next HELLO. At most [`COOKIE_MAX_BYTES`].
@@ -73,6 +86,9 @@ impl<'a> Parameters<'a> {
         if let Some(session) = self.session {
             put_parameter(out, SESSION_TYPE, &session.to_be_bytes());
         }
+        if let Some(Levels { oldest, latest }) = self.levels {
+            put_parameter(out, LEVELS_TYPE, [oldest.to_be_bytes(), latest.to_be_bytes()].as_flattened());
+        }
         if let Some(message) = self.message {
             put_parameter(out, MESSAGE_TYPE, message);
         }
@@ -95,6 +111,10 @@ impl<'a> Parameters<'a> {
                     once(&mut parameters.versions, versions)?;
                 }
                 FEATURES_TYPE => once(&mut parameters.features, value.u64("features")?)?,
+                LEVELS_TYPE => {
+                    let levels = Levels { oldest: value.u32("levels")?, latest: value.u32("levels")? };
+                    once(&mut parameters.levels, levels)?;
+                }
                 RANDOM_TYPE => once(&mut parameters.random, value.array("random")?)?,
                 COOKIE_TYPE if usize::from(len) > COOKIE_MAX_BYTES => {
                     return Err(DecodeError::TooLong("cookie"));

@@ -4,7 +4,9 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
-use super::parameters::{COOKIE_TYPE, CRITICAL, FEATURES_TYPE, GREASE_TYPE, RANDOM_TYPE, VERSIONS_TYPE};
+use super::parameters::{
+    COOKIE_TYPE, CRITICAL, FEATURES_TYPE, GREASE_TYPE, LEVELS_TYPE, RANDOM_TYPE, VERSIONS_TYPE,
+};
 use super::*;
 use crate::keys::{KeyRing, ResetToken, new_cluster_key};
 
@@ -139,6 +141,7 @@ fn parameters_match_golden_bytes() {
     let parameters = Parameters {
         versions: Some(Versions { min: 1, max: 2 }),
         features: Some(5),
+        levels: None,
         random: Some([0x0a; 16]),
         cookie: Some(b"ck"),
         reset_token: Some(ResetToken([0x0b; 16])),
@@ -159,8 +162,16 @@ fn parameters_match_golden_bytes() {
 }
 
 #[test]
+fn levels_match_golden_bytes() {
+    let parameters = Parameters { levels: Some(Levels { oldest: 8, latest: 9 }), ..Parameters::default() };
+    let mut out = Vec::new();
+    parameters.encode(&mut out);
+    assert_eq!(out, hex("000800080000000800000009"));
+}
+
+#[test]
 fn unknown_parameters_are_skipped_unless_critical() {
-    for kind in (0..CRITICAL).filter(|kind| ![FEATURES_TYPE, COOKIE_TYPE, 5].contains(kind)) {
+    for kind in (0..CRITICAL).filter(|kind| ![FEATURES_TYPE, COOKIE_TYPE, 5, LEVELS_TYPE].contains(kind)) {
         let mut bytes = vec![(kind >> 8) as u8, kind as u8, 0, 3, 1, 2, 3];
         bytes.extend([0, 2, 0, 8, 0, 0, 0, 0, 0, 0, 0, 7]);
         assert_eq!(Parameters::decode(&bytes), Ok(Parameters { features: Some(7), ..Parameters::default() }));
@@ -179,7 +190,8 @@ fn duplicate_or_wrong_length_parameters_are_rejected() {
         bytes.resize(bytes.len() + usize::from(len), 7);
         bytes
     };
-    let lengths = [(VERSIONS_TYPE, 2), (FEATURES_TYPE, 8), (RANDOM_TYPE, 16), (5, 16), (0x8006, 8)];
+    let lengths =
+        [(VERSIONS_TYPE, 2), (FEATURES_TYPE, 8), (RANDOM_TYPE, 16), (5, 16), (0x8006, 8), (LEVELS_TYPE, 8)];
     for (kind, len) in lengths {
         assert!(Parameters::decode(&of(kind, len)).is_ok());
         assert!(matches!(Parameters::decode(&of(kind, len - 1)), Err(DecodeError::Truncated(_))));
@@ -251,8 +263,10 @@ proptest! {
         min: u8, max: u8, features in option::of(any::<u64>()), random in option::of(any::<[u8; 16]>()),
         cookie in option::of(vec(any::<u8>(), 0..=COOKIE_MAX_BYTES)), token in option::of(any::<[u8; 16]>()),
         session in option::of(any::<u64>()), message in option::of(vec(any::<u8>(), 0..300)), pad in 0usize..800,
+        levels in option::of(any::<(u32, u32)>()),
     ) {
         let parameters = Parameters {
+            levels: levels.map(|(oldest, latest)| Levels { oldest, latest }),
             versions: features.map(|_| Versions { min, max }),
             features,
             random,

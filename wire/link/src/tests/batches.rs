@@ -39,11 +39,16 @@ impl Decode for Request {
     }
 }
 
-/// Creates a daemon and a connected client with the given limits. Their events stay queued until [`fetch`] polls them.
-fn pair(seed: u64, daemon: Limits, client: Limits) -> LinkSim {
+/// Creates a daemon and a connected client . Their events stay queued until [`fetch`] polls them.
+fn pair(seed: u64) -> LinkSim {
+    pair_with(seed, Limits::default())
+}
+
+/// Like [`pair`], with these limits for the daemon.
+fn pair_with(seed: u64, daemon: Limits) -> LinkSim {
     let mut sim = LinkSim::new(seed, true);
     sim.add(Setup { limits: daemon, ..sim.peer() });
-    sim.add(Setup { limits: client, ..sim.client() });
+    sim.add(sim.client());
     sim.connect(1, 0);
     sim.run(2 * SECOND);
     sim.hosts.iter_mut().for_each(|host| host.fetching = false);
@@ -75,7 +80,7 @@ fn fetch(sim: &mut LinkSim, at: usize) -> Vec<Vec<u64>> {
 
 #[test]
 fn batch_grows_until_it_fills_a_datagram_or_is_sent() {
-    let mut sim = pair(1, Limits::default(), Limits::default());
+    let mut sim = pair(1);
     (0..4).for_each(|id| say(&mut sim, 1, id, 300).unwrap());
     sim.flush();
     say(&mut sim, 1, 4, 1).unwrap();
@@ -84,86 +89,57 @@ fn batch_grows_until_it_fills_a_datagram_or_is_sent() {
 }
 
 #[test]
-fn client_delays_its_ack_until_the_next_request_only_if_both_ends_support_lazy_acks() {
-    let new = Limits::default();
-    let old = Limits { features: Features::BATCHES, ..Limits::default() };
-    for (daemon, client, is_lazy) in [(new, new, true), (new, old, false), (old, new, false)] {
-        let mut sim = pair(1, daemon, client);
-        let acks = sim.stats(1).ack_only_out;
-        let probes = sim.stats(0).probe_timeouts;
-        for id in 0..50 {
-            for (from, wait) in [(1, 2), (0, 20)] {
-                say(&mut sim, from, id, 10).unwrap();
-                sim.run(Duration::from_millis(wait));
-                fetch(&mut sim, 1 - from);
-            }
+fn client_delays_its_ack_until_the_next_request() {
+    let mut sim = pair(1);
+    let acks = sim.stats(1).ack_only_out;
+    let probes = sim.stats(0).probe_timeouts;
+    for id in 0..50 {
+        for (from, wait) in [(1, 2), (0, 20)] {
+            say(&mut sim, from, id, 10).unwrap();
+            sim.run(Duration::from_millis(wait));
+            fetch(&mut sim, 1 - from);
         }
-        sim.run(SECOND);
-        assert_eq!(sim.stats(1).ack_only_out - acks, if is_lazy { 1 } else { 50 });
-        assert_eq!(sim.stats(0).probe_timeouts, probes, "the daemon waits long enough");
-        let [daemon, client] =
-            [0, 1].map(|at| sim.hosts[at].endpoint.remote(sim.link(at, 1 - at).unwrap()).unwrap().srtt);
-        assert!(
-            !is_lazy || daemon < client + Duration::from_millis(1),
-            "the delay is no round trip: {daemon:?}"
-        );
     }
+    sim.run(SECOND);
+    assert_eq!(sim.stats(1).ack_only_out - acks, 1);
+    assert_eq!(sim.stats(0).probe_timeouts, probes, "the daemon waits long enough");
+    let [daemon, client] =
+        [0, 1].map(|at| sim.hosts[at].endpoint.remote(sim.link(at, 1 - at).unwrap()).unwrap().srtt);
+    assert!(daemon < client + Duration::from_millis(1), "the delay is no round trip: {daemon:?}");
 }
 
 #[test]
-fn batching_requires_support_at_both_ends() {
-    let new = Limits::default();
-    let old = Limits { features: Features::NONE, ..Limits::default() };
-    for (daemon, client, messages) in [(new, new, 1), (new, old, 3), (old, new, 3)] {
-        let mut sim = pair(2, daemon, client);
-        for from in [0, 1] {
-            (0..3).for_each(|id| say(&mut sim, from, id, 10).unwrap());
-            sim.run(SECOND);
-            assert_eq!(fetch(&mut sim, 1 - from).len(), messages);
-        }
+fn long_messages_share_their_strings_and_arrive_despite_faults() {
+    let mut sim = pair(2);
+    sim.network.faults = Faults { loss: 0.1, duplication: 0.1, jitter: 5 * MS, ..sim.network.faults };
+    let link = sim.link(1, 0).unwrap();
+    let request = |id| Request { id, body: vec![id as u8; 20_000 + 9_001 * id as usize].into() };
+    let requests: Vec<_> = (0..8).map(request).collect();
+    for request in &requests {
+        sim.hosts[1].endpoint.send_batched(link, request).unwrap();
+        assert!(!request.body.is_unique());
     }
+    sim.run(60 * SECOND);
+    let mut ids = fetch(&mut sim, 0).concat();
+    ids.sort_unstable();
+    assert_eq!(ids, Vec::from_iter(0..8));
+    assert!(requests.iter().all(|request| request.body.is_unique()), "the link has let go of them");
+    assert_eq!(sim.kept(0), 0);
 }
 
 #[test]
-fn long_messages_share_their_strings_and_arrive_despite_faults_between_any_releases() {
-    let new = Limits::default();
-    let old = Limits { features: Features::BATCHES, ..new };
-    for (seed, (daemon, client)) in (0..).zip([(new, new), (new, old), (old, new)]) {
-        let mut sim = pair(seed, daemon, client);
-        sim.network.faults = Faults { loss: 0.1, duplication: 0.1, jitter: 5 * MS, ..sim.network.faults };
-        let link = sim.link(1, 0).unwrap();
-        let request = |id| Request { id, body: vec![id as u8; 20_000 + 9_001 * id as usize].into() };
-        let requests: Vec<_> = (0..8).map(request).collect();
-        for request in &requests {
-            sim.hosts[1].endpoint.send_batched(link, request).unwrap();
-            assert!(!request.body.is_unique());
-        }
-        sim.run(60 * SECOND);
-        let mut ids = fetch(&mut sim, 0).concat();
-        ids.sort_unstable();
-        assert_eq!(ids, Vec::from_iter(0..8));
-        assert!(requests.iter().all(|request| request.body.is_unique()), "the link has let go of them");
-        assert_eq!(sim.kept(0), 0);
-    }
-}
-
-#[test]
-fn sealed_link_checks_the_crc_of_messages_unless_both_ends_omit_it() {
-    let new = Limits::default();
-    let old = Limits { features: Features::BATCHES, ..new };
-    for (daemon, client, violations) in [(new, new, 0), (new, old, 1), (old, new, 1)] {
-        let mut sim = pair(3, daemon, client);
-        sim.say(1, 0, |out| {
-            put_message(out, Class::Client, 0, Part::Piece { offset: 0 }, b"x", Extent::Delimited);
-            put_message(out, Class::Client, 0, Part::Last { offset: 1, crc: 0 }, b"y", Extent::Rest);
-        });
-        assert_eq!(sim.stats(0).violations, violations);
-    }
+fn sealed_link_omits_the_crc_of_messages() {
+    let mut sim = pair(3);
+    sim.say(1, 0, |out| {
+        put_message(out, Class::Client, 0, Part::Piece { offset: 0 }, b"x", Extent::Delimited);
+        put_message(out, Class::Client, 0, Part::Last { offset: 1, crc: 0 }, b"y", Extent::Rest);
+    });
+    assert_eq!(sim.stats(0).violations, 0);
 }
 
 #[test]
 fn preallocation_counts_as_reassembly_memory_and_serves_one_message_of_a_client() {
-    let mut sim = pair(4, Limits::default(), Limits::default());
+    let mut sim = pair(4);
     say(&mut sim, 1, 0, 100_000).unwrap();
     sim.run(SECOND);
     let kept = [1, 2].map(|sequence| {
@@ -178,8 +154,7 @@ fn preallocation_counts_as_reassembly_memory_and_serves_one_message_of_a_client(
 fn batched_messages_arrive_once_despite_faults_and_full_windows() {
     for seed in 0..10 {
         let most = 200_000;
-        let mut sim =
-            pair(seed, Limits { unacknowledged_bytes: most, ..Limits::default() }, Limits::default());
+        let mut sim = pair_with(seed, Limits { unacknowledged_bytes: most, ..Limits::default() });
         sim.network.faults =
             Faults { loss: 0.2, duplication: 0.1, delay: 2 * MS, jitter: 5 * MS, ..sim.network.faults };
         let mut taken = Vec::new();
@@ -208,7 +183,7 @@ fn batched_messages_arrive_once_despite_faults_and_full_windows() {
 
 #[test]
 fn queued_batches_are_fragmented_after_mtu_shrinks() {
-    let mut sim = pair(3, Limits::default(), Limits::default());
+    let mut sim = pair(3);
     sim.network.faults.mtu = 1472;
     say(&mut sim, 1, 0, 200_000).unwrap();
     sim.run(5 * SECOND);

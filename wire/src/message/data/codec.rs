@@ -10,7 +10,7 @@ use super::{
 use crate::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
 use crate::ids::SessionId;
 use crate::message::caches::VICTIMS_MAX;
-use crate::message::chain::{self, Predecessors};
+use crate::message::chain::Predecessors;
 use crate::message::format::{
     Amount, Blob, Boxed, Counter, Fixed, Flag, Format, Many, Maybe, Plain, Shared, record, tagged,
 };
@@ -137,11 +137,6 @@ impl Call {
         Predecessors.get(&mut reader, "after").and_then(|_| RECEIPTS.get(&mut reader, "receipts")).ok()
     }
 
-    /// Whether these are the bytes of a [`Call::ExecuteFor`] that has predecessors.
-    pub fn is_chained(encoded: &[u8]) -> bool {
-        matches!(encoded, [24, chain::MARK, ..])
-    }
-
     /// Whether these are the bytes of a [`Call::Flush`].
     pub fn is_flush(encoded: &[u8]) -> bool {
         encoded.first() == Some(&27)
@@ -159,11 +154,6 @@ impl Call {
 }
 
 impl Query {
-    /// Whether these are the bytes of a [`Query::Wait`].
-    pub fn is_wait(encoded: &Bytes) -> bool {
-        encoded.first() == Some(&47)
-    }
-
     /// Whether these are the bytes of a [`Query::Watch`], the only query that can cause a log entry.
     pub fn is_watch(encoded: &Bytes) -> bool {
         encoded.first() == Some(&34)

@@ -85,10 +85,10 @@ pub enum Action {
     /// level 4. Yields [`OpResult::Done`].
     Edit(Box<Edit>),
     /// Like [`Self::Get`], but the transaction fails with [`Failure::Empty`] if the key exists with an empty value, as
-    /// every collection does. Needs feature level 4.
+    /// every collection does.
     GetNonEmpty,
     /// Adds an entry to a feed, and stores nothing under the key. It must be the last operation of `then`, and its key must
-    /// lie in the transaction's highest slot and have no other use. Needs feature level 4. Yields [`OpResult::Done`].
+    /// lie in the transaction's highest slot and have no other use. Yields [`OpResult::Done`].
     Post {
         /// The feed.
         feed: Feed,

@@ -59,8 +59,6 @@ pub(super) enum Blocker {
     Unordered,
     /// A daemon with another key keeps probing this address, as that of a lost member.
     OtherKey(SocketAddr),
-    /// The cluster is meant for a restore, but this initial member would serve clients before it.
-    CannotAwait(SocketAddr),
     /// These seeds have not answered.
     Seeds(Vec<String>),
     /// The bootstrap delay has not passed.
@@ -122,9 +120,6 @@ impl Bootstrap {
                 return Some(Blocker::OtherKey(addr));
             }
             (Mandate::Follow, _) => return Some(Blocker::Unordered),
-            (Mandate::Restore, _) if let Some(addr) = self.founder_without_mandates() => {
-                return Some(Blocker::CannotAwait(addr));
-            }
             _ if !searches => return None,
             _ => {}
         }

@@ -14,7 +14,6 @@
 use std::net::SocketAddr;
 
 use haystack_wire::ids::NodeId;
-use haystack_wire::level::Feature;
 use haystack_wire::message::maintenance::Mandate;
 
 use super::Bootstrap;
@@ -37,8 +36,7 @@ impl Bootstrap {
 
     /// The mandate that must precede this process's introduction, if it can take part in a bootstrap.
     pub fn offered_mandate(&self) -> Option<Mandate> {
-        let may_bootstrap = self.cluster().is_none() && self.config.feature_level.has(Feature::Mandates);
-        may_bootstrap.then(|| self.own_mandate())
+        self.cluster().is_none().then(|| self.own_mandate())
     }
 
     /// Records a peer's mandate. Its introduction follows.
@@ -54,20 +52,10 @@ impl Bootstrap {
         self.other_key = addr;
     }
 
-    /// The other initial members that have introduced themselves, with their mandates. An earlier release sends none.
-    fn other_mandates(&self) -> impl Iterator<Item = (SocketAddr, Option<Mandate>)> {
-        let others = self.config.founders.iter().filter(|addr| **addr != self.me.addr);
-        others.filter_map(|addr| Some((*addr, self.mandates.get(&self.seen_at(*addr)?.info.node).copied())))
-    }
-
-    /// The greatest mandate among the initial members. An earlier release always presumes.
+    /// The greatest mandate among the initial members that have introduced themselves.
     pub(super) fn mandate(&self) -> Mandate {
-        self.other_mandates().map(|(_, it)| it.unwrap_or_default()).fold(self.own_mandate(), Mandate::max)
-    }
-
-    /// An initial member whose release cannot refuse clients until a restore.
-    pub(super) fn founder_without_mandates(&self) -> Option<SocketAddr> {
-        let own = (self.me.addr, self.offered_mandate());
-        self.other_mandates().chain([own]).find(|(_, mandate)| mandate.is_none()).map(|(addr, _)| addr)
+        let others = self.config.founders.iter().filter(|addr| **addr != self.me.addr);
+        let mandates = others.filter_map(|addr| self.mandates.get(&self.seen_at(*addr)?.info.node).copied());
+        mandates.fold(self.own_mandate(), Mandate::max)
     }
 }

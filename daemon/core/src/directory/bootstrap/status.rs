@@ -31,11 +31,6 @@ impl fmt::Display for Blocker {
                  its current bundle or key file here, and restart. To start an empty cluster beside it, run `haystackctl \
                  found --abandon-old-data`"
             ),
-            Self::CannotAwait(addr) => write!(
-                f,
-                "the cluster must refuse clients until it is restored, which the release at {addr} cannot do. Upgrade that \
-                 daemon, or set `bootstrap = \"auto\"` and keep applications away yourself"
-            ),
             Self::Seeds(seeds) => {
                 write!(
                     f,

@@ -33,8 +33,6 @@ struct BootstrapSim {
     members: SortedMap<NodeId, ClusterId>,
     /// The host index of every current and past process.
     lived: SortedMap<NodeId, usize>,
-    /// Whether processes refuse a single partition, as those of feature level 4 do if they outnumber the replicas.
-    refuses_one_partition: bool,
 }
 
 impl BootstrapSim {
@@ -56,7 +54,6 @@ impl BootstrapSim {
             founded: BTreeSet::new(),
             members: SortedMap::new(),
             lived: SortedMap::new(),
-            refuses_one_partition: false,
         }
     }
 
@@ -134,10 +131,6 @@ impl BootstrapSim {
         let Some(process) = self.hosts[at].process.as_mut().filter(|one| one.me.node == to) else { return };
         if matches!(message, DirectoryMessage::Introduce { .. }) {
             process.on_introduce(now, from, addr, &message);
-        } else if let DirectoryMessage::Propose(list @ BootstrapProposal { partitions: 1, .. }) = &message
-            && self.refuses_one_partition
-        {
-            process.send(from, DirectoryMessage::Refuse { list: list_id(list) });
         } else {
             process.on_message(now, from, message);
         }
@@ -466,13 +459,11 @@ fn identity_file_round_trips_and_rejects_damage() {
 }
 
 #[test]
-fn auto_starts_with_one_partition_unless_an_older_founder_refuses_that() {
-    for (refuses_one_partition, expected) in [(false, 1), (true, 6)] {
-        let mut sim = BootstrapSim { refuses_one_partition, ..BootstrapSim::new(1, 6) };
-        (0..6).for_each(|at| sim.start(at));
-        (0..1000).for_each(|_| sim.turn());
-        for host in &sim.hosts {
-            assert_eq!(host.process.as_ref().unwrap().bootstrap_proposal().unwrap().partitions, expected);
-        }
+fn auto_starts_with_one_partition() {
+    let mut sim = BootstrapSim::new(1, 6);
+    (0..6).for_each(|at| sim.start(at));
+    (0..1000).for_each(|_| sim.turn());
+    for host in &sim.hosts {
+        assert_eq!(host.process.as_ref().unwrap().bootstrap_proposal().unwrap().partitions, 1);
     }
 }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::level::Feature;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR};
@@ -17,7 +16,6 @@ use super::cluster::Cluster;
 use super::coordinator::{CoordinatorRole, Decision, Request};
 use super::{Context, actions};
 use crate::directory::machine::{DirectoryCommand, Effect, Rejection};
-use crate::directory::mode::feature_of;
 
 /// The maximum number of pending admin requests, counted separately for proposed and forwarded ones.
 const PENDING_MAX: usize = 64;
@@ -182,26 +180,8 @@ impl AdminRequests {
             .ok_or_else(|| no_coordinator(cx, cluster))?;
         self.last_mark += 1;
         let mark = self.last_mark;
-        let feature = match request {
-            Request::SetMode(setting) => feature_of(setting),
-            Request::Configure(change) => change.feature(),
-            Request::Admin(_) | Request::Maintain(..) => Feature::Profiles,
-        };
         let message = match request {
             Request::Admin(request) => PeerMessage::Order { mark, request: request.clone() },
-            Request::Maintain(..) | Request::SetMode(_) | Request::Configure(_)
-                if let Some(old) = coordinator
-                    .filter(|ballot| !cluster.profiles().supported_by(ballot.node).has(feature)) =>
-            {
-                let name = cluster.name_of(old.node);
-                return Err(if cluster.profiles().awaits_profile(cx.now, old.node) {
-                    AdminReply::Again(format!("the coordinator {name} has not reported its release yet"))
-                } else {
-                    AdminReply::Refused(format!(
-                        "the coordinator {name} runs an older release: upgrade all nodes first"
-                    ))
-                });
-            }
             Request::SetMode(setting) => PeerMessage::SetMode { mark, setting },
             Request::Configure(change) => PeerMessage::Configure { mark, change: Box::new(change.clone()) },
             Request::Maintain(client, request) => PeerMessage::Maintain { mark, client, request },

@@ -27,7 +27,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LinkEnd, NodeId};
-use haystack_wire::link::{Features, LinkId};
+use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::ClusterEvent;
@@ -64,7 +64,7 @@ use membership::Membership;
 pub(in crate::node) use membership::{Liveness, node_info};
 use names::Names;
 use profiles::Profiles;
-use releases::Outdated;
+use releases::Warnings;
 use shared::SharedCopy;
 
 /// Interval between keepalives to peers that the failure detector does not watch. A peer counts as silent only after
@@ -103,7 +103,7 @@ pub(in crate::node) struct Cluster {
     shared: SharedCopy,
     gateways: Gateways,
     checkups: Checkups,
-    outdated: Outdated,
+    release_warnings: Warnings,
     /// The latest known epoch and coordinator.
     beacon: Beacon,
     map: Option<Arc<PartitionMap>>,
@@ -147,7 +147,7 @@ impl Cluster {
             fence: Fence::new(now),
             names,
             gateways: Gateways::new(identity.node),
-            outdated: Outdated::new(),
+            release_warnings: Warnings::default(),
             beacon: Beacon::default(),
             map: None,
             map_changes: Changes::default(),
@@ -200,7 +200,7 @@ impl Cluster {
             self.drop_superseded(cx);
             self.probe_predecessors(cx.now);
             self.check_map(cx);
-            self.warn_of_old_releases(cx);
+            self.warn_of_releases(cx);
         }
         if self.next_keepalive <= cx.now {
             self.next_keepalive = cx.now + KEEPALIVE_PERIOD;
@@ -255,7 +255,7 @@ impl Cluster {
         cx.worker.limiter.invalidate();
         self.profiles.handle_link_up(cx, link, node);
         self.introduce(cx, link);
-        self.shared.handle_link_up(cx, link, node);
+        self.shared.handle_link_up(link, node);
         self.review_shared(cx);
         self.events.emit(Event::Peer { node, addr, up: true });
     }
@@ -346,7 +346,7 @@ impl Cluster {
     }
 
     fn review_gateways(&mut self, cx: &mut Context<'_>) {
-        self.gateways.review(cx, &self.membership, &self.profiles, |node| self.checkups.fitness_of(node));
+        self.gateways.review(cx, &self.membership, |node| self.checkups.fitness_of(node));
     }
 
     pub(in crate::node) const fn primary(&self) -> &Primary {
@@ -432,8 +432,7 @@ impl Cluster {
         let Some(action) = self.events.admit_action(cx.now, action) else { return };
         let message = PeerMessage::Action(Box::new(action.clone()));
         for (link, node) in Vec::from_iter(cx.transport.peers()) {
-            let understands = cx.transport.endpoint().has_feature(link, Features::DETAILS);
-            if understands && cx.transport.hears(cx.now, node) && self.state_of(node).is_some() {
+            if cx.transport.hears(cx.now, node) && self.state_of(node).is_some() {
                 cx.transport.try_send(cx.now, link, Class::Client, &message);
             }
         }

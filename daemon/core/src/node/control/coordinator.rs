@@ -316,12 +316,16 @@ fn member_statuses(
     for member in membership.members() {
         let is_compatible = member.versions.0 <= versions.max
             && versions.min <= member.versions.1
-            && cluster.profiles().supported_by(member.node).includes(level);
+            && cluster
+                .profiles()
+                .reported_by(member.node)
+                .is_some_and(|it| it.includes(level.max(Level::OLDEST)));
         let is_admitted = directory.map().is_some_and(|map| map.record(member.node).is_some());
+        let is_shut_out = cluster.is_shut_out(cx.now, cx.transport, member.node, member.addr);
         let health = match member.state {
             // Only this node can be in the state `Left`: other members are forgotten when they leave.
             MemberState::Left => Health::Ended,
-            MemberState::Alive if is_compatible || is_admitted => Health::Alive,
+            MemberState::Alive if is_compatible || is_admitted && !is_shut_out => Health::Alive,
             MemberState::Alive | MemberState::Suspect => Health::Doubtful,
             MemberState::Dead => Health::Silent,
             _ => unlisted_variant(),

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, ViewId};
-use haystack_wire::level::Feature;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::splitting::LoadReport;
@@ -57,9 +56,6 @@ impl LoadReporter {
         }
         self.next_check = now + CHECK_INTERVAL;
         self.measure(cx, cluster.config().splits.report_period);
-        if !cx.worker.mode().level.has(Feature::Splitting) {
-            return None;
-        }
         let map = cluster.map().filter(|map| map.record(cluster.me()).is_some())?;
         let coordinator = cluster.coordinator()?;
         let link = cx.transport.link_to(coordinator.node);

@@ -8,7 +8,7 @@ use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::history::CLOCK_COUNTER;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
-use haystack_wire::link::{Features, LinkId};
+use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{
     AdminReply, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
 };
@@ -50,9 +50,7 @@ impl StatusReply {
     pub(in crate::node) fn send(self, transport: &mut Transport) {
         let details = ServerMessage::Details(Box::new(self.details));
         for (link, id) in self.requests {
-            if transport.endpoint().has_feature(link, Features::DETAILS) {
-                transport.reply_to_client(link, &details);
-            }
+            transport.reply_to_client(link, &details);
             let reply = AdminReply::Status(Box::new(self.status.clone()));
             transport.reply_to_client(link, &ServerMessage::Admin { id, reply });
         }
@@ -179,8 +177,7 @@ impl StatusCollector {
         reports: &Reports,
     ) {
         let mut status = assemble(cx.now, cx.transport, cx.worker, cluster, reports);
-        let value_limit = cluster.config().value_limit_at(cx.worker.mode().level);
-        status.counters.push(("limits.value_bytes".to_owned(), value_limit as u64));
+        status.counters.push(("limits.value_bytes".to_owned(), cluster.config().value_limit as u64));
         status
             .counters
             .extend(cx.worker.wall_clock.unix_ms(cx.now).map(|time| (CLOCK_COUNTER.to_owned(), time)));
@@ -239,6 +236,10 @@ impl StatusCollector {
         } else {
             let silence = cx.transport.silence(cx.now, node, addr);
             details.silence_ms = silence.map(|time| time.as_millis().min(u32::MAX.into()) as u64);
+        }
+        if cluster.profiles().is_outdated(node) && cx.transport.hears(cx.now, node) {
+            // Its report is ignored, but its profile tells the operator why.
+            details.condition = cluster.profiles().condition_of(cx.worker, node);
         }
         if let Some(replicas) = reports.get(&node) {
             let used = replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);

@@ -2,7 +2,6 @@
 
 use haystack_memory::{Budget, Measurement, Use};
 use haystack_wire::ids::SessionId;
-use haystack_wire::level::Feature;
 use haystack_wire::message::client::{Command, Request, RequestBody, Write};
 use haystack_wire::message::memory::{MemoryUsage, Pressure};
 use haystack_wire::message::plan::Order;
@@ -102,26 +101,17 @@ impl Fixture {
 }
 
 #[test]
-fn records_count_unpacked_for_as_long_as_a_node_may_run_an_earlier_release() {
+fn records_count_at_their_packed_size() {
     const KEYS: u64 = 1000;
-    for (feature_level, bytes_per_key) in
-        [(Feature::PackedRecords.level().previous(), 64..70), (Feature::PackedRecords.level(), 18..30)]
-    {
-        let mut sim = NodeSim::new(0);
-        for at in 0..3 {
-            let config = Config::new(&format!("n{at}"), addr(at), (0..3).map(addr).collect());
-            let feature_level = if at == 2 { feature_level } else { config.feature_level };
-            sim.add(Config { partitions: 1, feature_level, ..config }, &[]);
-        }
-        sim.pass(Duration::from_secs(5));
-        sim.until_whole(3);
-        let mut cluster = Fixture { sim, sessions: SortedMap::new(), next_key: 0 };
-        assert!((0..KEYS).all(|key| cluster.write(&format!("key:{key:016}"), Some(10))));
-        cluster.sim.pass(Duration::from_secs(1));
-        for at in 0..3 {
-            let usage = cluster.usage(at);
-            assert!(bytes_per_key.contains(&(usage.used / KEYS)), "level {feature_level}: {usage:?}");
-        }
+    let mut sim = NodeSim::founders(3, 3, 1);
+    sim.pass(Duration::from_secs(5));
+    sim.until_whole(3);
+    let mut cluster = Fixture { sim, sessions: SortedMap::new(), next_key: 0 };
+    assert!((0..KEYS).all(|key| cluster.write(&format!("key:{key:016}"), Some(10))));
+    cluster.sim.pass(Duration::from_secs(1));
+    for at in 0..3 {
+        let usage = cluster.usage(at);
+        assert!((18..30).contains(&(usage.used / KEYS)), "{usage:?}");
     }
 }
 

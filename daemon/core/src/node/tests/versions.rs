@@ -2,6 +2,8 @@
 
 use haystack_wire::datagram::{VERSIONS, Versions};
 use haystack_wire::frame::Class;
+use haystack_wire::level::Level;
+use haystack_wire::link::FEATURES;
 
 use super::*;
 
@@ -38,4 +40,49 @@ fn newer_release_joins_and_its_unknown_messages_are_dropped_and_counted() {
         sim.live()
             .all(|node| node.readiness().is_ok() && node.groups().all(|group| group.leader().is_some()))
     );
+}
+
+/// Makes a node stand in for 0.4.0, which lacks a feature bit, or for 0.5.0, which only lacks the oldest level.
+fn outdated(mut config: Config, lacks_bit: bool) -> Config {
+    config.links.features = FEATURES >> u32::from(lacks_bit);
+    Config { feature_level: Level::OLDEST.previous(), ..config }
+}
+
+#[test]
+fn a_daemon_older_than_the_previous_release_is_not_admitted_at_any_level() {
+    for (lacks_bit, level) in
+        [(false, Level::FIRST), (false, Level::OLDEST), (true, Level::FIRST), (true, Level::OLDEST)]
+    {
+        let mut sim = NodeSim::new(0);
+        for at in 0..3 {
+            let config = Config::new(&format!("n{at}"), addr(at), (0..3).map(addr).collect());
+            sim.add(Config { partitions: 4, first_level: Some(level), ..config }, &[]);
+        }
+        sim.pass(Duration::from_secs(5));
+        let config = Config { seeds: vec![addr(0), addr(1)], ..Config::new("old", addr(3), Vec::new()) };
+        let old = sim.add(outdated(config, lacks_bit), &[]);
+        sim.pass(Duration::from_secs(15));
+        assert!(sim.node(0).map().is_some());
+        assert_eq!((sim.state_of(sim.node(old).id()), sim.node(old).groups().count()), (None, 0));
+        assert_eq!(sim.node(0).endpoint().stats().release_mismatch > 0, lacks_bit);
+        assert_eq!(sim.node(0).control.cluster().profiles().is_outdated(sim.node(old).id()), !lacks_bit);
+    }
+}
+
+#[test]
+fn an_outdated_initial_member_prevents_a_bootstrap_and_is_named_with_the_remedy() {
+    for lacks_bit in [false, true] {
+        let mut sim = NodeSim::new(0);
+        for at in 0..3 {
+            let config = Config::new(&format!("n{at}"), addr(at), (0..3).map(addr).collect());
+            sim.add(if at == 2 { outdated(config, lacks_bit) } else { config }, &[]);
+        }
+        sim.pass(Duration::from_secs(15));
+        assert!(sim.live().all(|node| node.cluster().is_none()));
+        let said = sim.node(0).status(sim.now).waits_for;
+        assert!(
+            said.contains(&format!("{} runs an incompatible release: upgrade haystackd", addr(2))),
+            "{said}"
+        );
+    }
 }

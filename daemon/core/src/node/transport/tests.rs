@@ -60,14 +60,9 @@ fn deliver(from: &mut Transport, to: &mut Transport) {
 }
 
 fn linked() -> (Transport, Transport, LinkId) {
-    linked_to_peer_with(Features::ALL)
-}
-
-fn linked_to_peer_with(features: Features) -> (Transport, Transport, LinkId) {
     let [mut local, mut peer] = [1, 2].map(|host| {
         let end = LinkEnd { node: NodeId([host; 16]), boot: Boot(0) };
-        let mut config = Config::new("n", addr(host), Vec::new());
-        config.links.features = if end.node == PEER { features } else { Features::ALL };
+        let config = Config::new("n", addr(host), Vec::new());
         Transport::new(&config, end, NOW, Rng::from_u64(host.into()))
     });
     local.dial(NOW, [addr(2)].into(), [addr(2)].into());
@@ -102,28 +97,25 @@ fn decided_messages_are_sent_unreliably_and_election_messages_overtake_queued_en
 }
 
 #[test]
-fn short_replication_messages_share_a_batch_in_order_if_the_peer_reads_batches() {
+fn short_replication_messages_share_a_batch_in_order() {
     let accepted =
         |len| BroadcastMessage::Accepted { ballot: BALLOT, len: LogIndex(len), missing: None, credit: 0 };
     let all = [accepted(1), accepted(2), BroadcastMessage::Nack { promised: BALLOT }, accepted(3)];
-    for (features, sizes) in [(Features::ALL, &[2, 1, 1][..]), (Features::BATCHES, &[1; 4])] {
-        let (mut local, mut peer, _) = linked_to_peer_with(features);
-        all.iter().for_each(|message| send(&mut local, message.clone()));
-        deliver(&mut local, &mut peer);
-        let mut batches: Vec<Vec<_>> = Vec::new();
-        while let Some(Incoming::Peer { bytes, .. }) = peer.poll_incoming() {
-            batches.push(haystack_wire::batch::messages::<PeerMessage>(&bytes).map(Result::unwrap).collect());
-        }
-        assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), sizes);
-        let sent =
-            all.clone().map(|message| PeerMessage::Broadcast { group: GROUP, view: ViewId(1), message });
-        assert_eq!(batches.concat(), sent);
+    let (mut local, mut peer, _) = linked();
+    all.iter().for_each(|message| send(&mut local, message.clone()));
+    deliver(&mut local, &mut peer);
+    let mut batches: Vec<Vec<_>> = Vec::new();
+    while let Some(Incoming::Peer { bytes, .. }) = peer.poll_incoming() {
+        batches.push(haystack_wire::batch::messages::<PeerMessage>(&bytes).map(Result::unwrap).collect());
     }
+    assert_eq!(batches.iter().map(Vec::len).collect::<Vec<_>>(), [2, 1, 1]);
+    let sent = all.clone().map(|message| PeerMessage::Broadcast { group: GROUP, view: ViewId(1), message });
+    assert_eq!(batches.concat(), sent);
 }
 
-/// The messages that a peer with `features` receives when `groups` groups each start a read round.
-fn read_rounds(features: Features, lease: u16, groups: usize) -> Vec<PeerMessage> {
-    let (mut local, mut peer, _) = linked_to_peer_with(features);
+/// The messages that a peer receives when `groups` groups each start a read round.
+fn read_rounds(lease: u16, groups: usize) -> Vec<PeerMessage> {
+    let (mut local, mut peer, _) = linked();
     let ballot = Ballot { node: local.me, ..BALLOT };
     let body =
         HeartbeatBody::Ask(Heartbeat { nonce: 1, ballot, len: LogIndex(0), decided: LogIndex(0), lease });
@@ -144,17 +136,14 @@ fn read_rounds_share_leader_check_messages_up_to_the_limit() {
         PeerMessage::CheckLeader(checks) => checks.len(),
         other => panic!("{other:?}"),
     };
-    let counts: BTreeSet<_> =
-        read_rounds(Features::ALL, 0, LEADER_CHECKS_LIMIT + 3).into_iter().map(count).collect();
+    let counts: BTreeSet<_> = read_rounds(0, LEADER_CHECKS_LIMIT + 3).into_iter().map(count).collect();
     assert_eq!(counts, [3, LEADER_CHECKS_LIMIT].into());
 }
 
 #[test]
-fn read_rounds_use_heartbeats_for_older_peers_and_for_lease_requests() {
-    for (features, lease) in [(Features::PEER_BATCHES, 0), (Features::ALL, 500)] {
-        let messages = read_rounds(features, lease, 3);
-        assert!(matches!(&messages[..], [PeerMessage::Heartbeats(all)] if all.len() == 3), "{messages:?}");
-    }
+fn read_rounds_use_heartbeats_for_lease_requests() {
+    let messages = read_rounds(500, 3);
+    assert!(matches!(&messages[..], [PeerMessage::Heartbeats(all)] if all.len() == 3), "{messages:?}");
 }
 
 /// A transport whose full link has refused a message.

@@ -8,10 +8,9 @@
 //! |---|---|---|---|
 //! | While the group takes writes | 128 KiB | Its share of 8 MiB | 1/64 of the partition |
 //! | For a lagging peer that has responded within 10 s | 16 MiB | Its share of 256 MiB, or of an eighth of `memory_limit` if that is less | The partition's size |
-//! | During a copy (the *transfer budget*) | 256 MiB | Half of the partition, from feature level 4 | 512 MiB, and an eighth of `memory_limit` |
+//! | During a copy (the *transfer budget*) | 256 MiB | Half of the partition | 512 MiB, and an eighth of `memory_limit` |
 
 use haystack_wire::Instant;
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::view::ViewMessage;
 use haystack_wire::slot::SLOTS;
 
@@ -27,21 +26,21 @@ use crate::storage::Journal;
 const SIZE_PER_TAIL: u64 = 64;
 
 impl Worker {
-    /// Measures the node, and adapts all limits to its memory, the replicas' sizes and the feature level.
+    /// Measures the node, and adapts all limits to its memory and the replicas' sizes.
     pub(super) fn assign_budgets(&mut self) {
         let held = self.update_shares();
         let holdings: Vec<Holding> = self.groups().map(holding).collect();
         let allowances = Allowances::new(self.shares.allowance(), held, self.waiting_bytes(), &holdings);
         self.allowances = allowances;
         let total = self.groups.values().map(Group::unpacked_bytes).sum();
-        let value_limit = self.config.value_limit_at(self.mode.level);
+        let value_limit = self.config.value_limit;
         // One short write can move a long value into an overlay, which must not end a copy or stop the writes.
         let overlay_margin = allowances.readers.min(value_limit as u64);
         let retention = self.config.retention(self.groups.len()).min(allowances.tail);
         let sync_time = self.journal().map(Journal::sync_time).unwrap_or_default();
         for (group, holding) in self.groups.values_mut().zip(holdings) {
             let slots = group.slots().map_or(0, |slots| u64::from(slots.last.0 - slots.first.0) + 1);
-            let most = tails(&self.config, self.mode.level, slots, group.unpacked_bytes(), total);
+            let most = tails(&self.config, slots, group.unpacked_bytes(), total);
             let is_stalled = !holding.is_copying && group.broadcast().serves_copy();
             let transfer = if holding.is_copying {
                 allowances.transfer(holding.transfer(), group.broadcast().tails().transfer)
@@ -63,7 +62,7 @@ impl Worker {
                 transfer: most.transfer.min(transfer),
             };
             group.broadcast_mut().set_disk(sync_time, retention);
-            group.set_budgets(tails, overlay.min(most.transfer), value_limit, self.mode.level);
+            group.set_budgets(tails, overlay.min(most.transfer), value_limit);
             if holding.tail > if is_stalled { transfer } else { tail } {
                 group.broadcast_mut().cut_tail();
             }
@@ -79,8 +78,7 @@ impl Worker {
         self.shares.handle_tick(now);
         self.assign_budgets();
         self.groups.values_mut().for_each(|group| group.handle_tick(now, &mut self.outputs));
-        let Some(journal) = self.journal.as_mut().filter(|_| self.mode.level.has(Feature::ViewProgress))
-        else {
+        let Some(journal) = self.journal.as_mut() else {
             return;
         };
         for (group, bytes) in journal.poll_saving() {
@@ -105,7 +103,7 @@ fn holding(group: &Group) -> Holding {
 }
 
 /// The longest tails of a partition that has `slots` slots and `bytes` of the node's `total` bytes.
-fn tails(config: &Config, level: Level, slots: u64, bytes: u64, total: u64) -> Tails {
+fn tails(config: &Config, slots: u64, bytes: u64, total: u64) -> Tails {
     let least = Tails::unscaled(&config.limits);
     mutate!(config, TailUnscaled => return least);
     // One hash tag can put most of a node's data into a partition with few slots, so the larger share counts.
@@ -114,12 +112,10 @@ fn tails(config: &Config, level: Level, slots: u64, bytes: u64, total: u64) -> T
         (whole * slots / u64::from(SLOTS)).max(by_bytes as u64)
     };
     let factor = share(config.limits.tail_scale);
-    // Earlier releases cannot stage a Sync of much more than `tail_transfer`.
-    let transfer_max = least.transfer * if level.has(Feature::ViewProgress) { 2 } else { 1 };
     Tails {
         busy: (least.busy * factor).min(bytes / SIZE_PER_TAIL).max(least.busy),
         lagging: (least.lagging * factor).min(share(config.retention(1))).min(bytes).max(least.lagging),
-        transfer: (bytes / 2).min(config.memory_limit / 8).clamp(least.transfer, transfer_max),
+        transfer: (bytes / 2).min(config.memory_limit / 8).clamp(least.transfer, 2 * least.transfer),
     }
 }
 
@@ -130,16 +126,12 @@ mod tests {
     #[test]
     fn tails_grow_with_the_share_of_slots_or_of_bytes() {
         let config = Config::new("n1", ([127, 0, 0, 1], 7400).into(), Vec::new());
-        let of = |slots, bytes, total| tails(&config, Feature::ViewProgress.level(), slots, bytes, total);
+        let of = |slots, bytes, total| tails(&config, slots, bytes, total);
         let longest = Tails { busy: 8 << 20, lagging: 256 << 20, transfer: 512 << 20 };
         assert_eq!(of(16_384, 2 << 30, 2 << 30), longest);
         assert_eq!(of(1, 2 << 30, 2 << 30), longest);
         assert_eq!(of(256, 32 << 20, 2 << 30), Tails::unscaled(&config.limits));
         assert_eq!(of(16_384, 1 << 20, 1 << 20), Tails::unscaled(&config.limits));
-        assert_eq!(
-            tails(&config, Feature::ViewProgress.level().previous(), 1, 2 << 30, 2 << 30).transfer,
-            256 << 20
-        );
         assert!(config.limits.stage > longest.transfer + config.limits.inflight);
     }
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
-use haystack_wire::level::Feature;
 use haystack_wire::message::caches::{CacheReport, CacheRules, CacheUsage, RuleUsage};
 use haystack_wire::rng::Rng;
 
@@ -101,7 +100,7 @@ impl Worker {
 
     /// A restore must find every key that it has written, so nothing gives way during one.
     pub(super) const fn has_caches(&self) -> bool {
-        self.caches.rulebook.is_some() && self.mode.level.has(Feature::Caches) && self.mode.restore.is_none()
+        self.caches.rulebook.is_some() && self.mode.restore.is_none()
     }
 
     pub(super) fn review_caches(&mut self) {
@@ -141,7 +140,7 @@ impl Worker {
                 budget -= rows.count_keys(budget);
             }
             is_counting |= rows.is_counting();
-            self.exchange.watch(now, self.me, group, self.mode.level);
+            self.exchange.watch(now, self.me, group);
         }
         self.caches.is_behind = is_counting;
         if self.has_caches() && self.caches.is_current && !self.is_muted() {
@@ -152,13 +151,7 @@ impl Worker {
 
     fn evict(&mut self, now: Instant) {
         let is_disk_slow = self.journal().is_some_and(|journal| journal.longest_wait() >= SLOW_DISK_TIME);
-        let mut dues = self.limiter.eviction_dues(
-            now,
-            &self.groups,
-            self.mode.level,
-            is_disk_slow,
-            &mut self.caches.rng,
-        );
+        let mut dues = self.limiter.eviction_dues(now, &self.groups, is_disk_slow, &mut self.caches.rng);
         // The budget may not reach all partitions.
         self.caches.rng.shuffle(&mut dues);
         let mut budget = EVICTED_KEYS_MAX;
@@ -185,7 +178,7 @@ impl Worker {
 
     /// This node's part of the figures in a status. `None` without rules.
     pub(in crate::node) fn cache_usage(&self) -> Option<CacheUsage> {
-        let rules = self.caches.rulebook.as_ref().filter(|_| self.mode.level.has(Feature::Caches))?.rules();
+        let rules = self.caches.rulebook.as_ref()?.rules();
         let [hits, misses] = self.caches.lookups;
         let mut usage = CacheUsage {
             rules: rules.iter().map(|rule| RuleUsage { rule: rule.clone(), keys: 0, bytes: 0 }).collect(),

@@ -21,7 +21,6 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{Boot, GroupId, NodeId};
-use haystack_wire::level::Feature;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Refusal, Request, RequestBody};
 use haystack_wire::message::data::{Kind, Query};
@@ -260,10 +259,10 @@ impl Worker {
         self.lacks_space(node) && !self.limiter.disk_of(node).report.is_some_and(|it| it.can_recover)
     }
 
-    /// Renews what this node reports about its disk. Below the level of caches, a peer may not know the message.
+    /// Renews what this node reports about its disk.
     pub(super) fn review_disk(&mut self) {
         let has_caches = self.has_caches();
-        let Some(journal) = self.journal.as_mut().filter(|_| self.mode.level.has(Feature::Caches)) else {
+        let Some(journal) = self.journal.as_mut() else {
             return;
         };
         // Packing saves memory, but no disk space.
@@ -281,7 +280,7 @@ impl Worker {
         let Some(journal) = &self.journal else { return };
         let own = journal.state();
         let is_blocked = journal.is_blocked();
-        let is_slow = journal.is_slow() && self.mode.level.has(Feature::SlowDisks);
+        let is_slow = journal.is_slow();
         let disk = |node| if node == self.me { Some(&own) } else { self.durability.impaired.get(&node) };
         for group in self.groups.values_mut() {
             let lacks_quorum = meets_every_majority(group, |node| disk(node) == Some(&DiskState::Full));

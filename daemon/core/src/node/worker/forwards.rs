@@ -13,7 +13,6 @@ use haystack_wire::Instant;
 use haystack_wire::arena::detached;
 use haystack_wire::ids::{Epoch, GroupId, HistoryId, SessionId};
 use haystack_wire::keys::Rights;
-use haystack_wire::level::Feature;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody, RouteHint};
 use haystack_wire::message::data::UNCOMMITTED;
 use haystack_wire::message::forward::{
@@ -163,7 +162,6 @@ impl Worker {
         };
         let bytes = payload.len() + fence.len();
         let outcome = match admitted {
-            _ if !self.mode.level.has(Feature::Forwarding) => Outcome::Refused(Refusal::Malformed),
             Err(refusal) => Outcome::Refused(refusal),
             Ok(Admitted::Answer(outcome)) => outcome,
             // This needs no fence: all earlier attempts were refused, and no later one has the payload.

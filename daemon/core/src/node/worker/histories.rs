@@ -1,7 +1,7 @@
 //! Chooses the ID of the new history that a restore or a forced recovery starts.
 //!
 //! A restored cluster knows nothing of what happened after its backup, so a counter cannot put its history above that of an
-//! earlier restore. From feature level 4, a partition's new history is therefore *timed*. Its number is also its first log
+//! earlier restore. A partition's new history is therefore *timed*. Its number is also its first log
 //! index: 2^52, plus 4,096 for each millisecond since 2024 by the leader's wall clock.
 //!
 //! If the clock has not passed the highest index that the node knows of, the history begins far above that index. A slow
@@ -11,7 +11,6 @@
 use haystack_wire::Instant;
 use haystack_wire::history::{RANDOM_BITS, position_at};
 use haystack_wire::ids::GroupId;
-use haystack_wire::level::Feature;
 use haystack_wire::message::view::ViewStart;
 use slog::warn;
 
@@ -20,11 +19,11 @@ use crate::directory::history;
 use crate::group::recover::{alone_after, alone_in};
 
 impl Worker {
-    /// The view that follows `old` in a new history, with this node as the only voter. The history ID is based on the
-    /// wall clock if the feature level allows that.
+    /// The view that follows `old` in a new history, with this node as the only voter. A partition's history ID is based
+    /// on the wall clock.
     pub(super) fn view_after_loss(&mut self, now: Instant, old: ViewStart) -> ViewStart {
         // The directory issues no key versions, so its history ID need not be based on the clock.
-        let is_timed = self.mode.level.has(Feature::TimedHistories) && old.group != GroupId::DIRECTORY;
+        let is_timed = old.group != GroupId::DIRECTORY;
         let Some(unix_ms) = self.wall_clock.unix_ms(now).filter(|_| is_timed) else {
             return alone_after(old, self.me, &mut self.rng);
         };

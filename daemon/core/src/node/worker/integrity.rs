@@ -4,13 +4,11 @@
 //! may not vote in that view again. It counts as *vacant* until the leader starts a new view, which the voter joins
 //! with an empty replica.
 //!
-//! If a voter of the group may run the first release, the node takes a new ID instead, as it does for a damaged log.
 
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, LogIndex, NodeId, ViewId};
-use haystack_wire::level::Feature;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::sorted::{SortedMap, SortedSet};
@@ -40,7 +38,7 @@ impl Worker {
                 message: PeerMessage::Vacant { group, view },
             });
         }
-        if now >= self.integrity.next_audit && self.mode.level.has(Feature::Digests) {
+        if now >= self.integrity.next_audit {
             self.integrity.next_audit = now + AUDIT_PERIOD;
             self.integrity.rounds += 1;
             let repeat = self.integrity.rounds.is_multiple_of(IDLE_ROUNDS);

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::recency::RecencyMessage;
 use haystack_wire::sorted::SortedMap;
@@ -62,12 +61,12 @@ impl Exchange {
     }
 
     /// Dates a replica's latest entries and reads, and schedules the messages that it needs.
-    pub(super) fn watch(&mut self, now: Instant, me: NodeId, group: &mut Group, level: Level) {
+    pub(super) fn watch(&mut self, now: Instant, me: NodeId, group: &mut Group) {
         let Some(recency) = group.recency(now) else { return };
         if recency.has_unreported() {
             self.schedule(now + REPORT_DELAY);
         }
-        if level.has(Feature::SharedRecency) && recency.begin_catch_up() {
+        if recency.begin_catch_up() {
             for peer in group.replicas().iter().filter(|node| **node != me) {
                 let pulls = self.pulls.entry(*peer).or_default();
                 pulls.retain(|pull| pull.group != group.id());
@@ -109,8 +108,7 @@ impl Worker {
     }
 
     fn report_reads(&mut self, now: Instant, hears: &dyn Fn(NodeId) -> bool) {
-        let may_report =
-            self.mode.level.has(Feature::SharedRecency) && !mutated!(self.config, ReadsUnreported);
+        let may_report = !mutated!(self.config, ReadsUnreported);
         let mut reports: SortedMap<NodeId, Vec<_>> = SortedMap::new();
         for group in self.groups.values_mut() {
             let Some(recency) = group.recency(now).filter(|it| it.has_unreported()) else { continue };

@@ -242,7 +242,6 @@ fn invalid_edits_are_refused_and_would_leave_a_sound_state() {
         all([(B, pop(0..1)), (A, pop(0..EDITED_ROWS_MAX as u32))]),
     ] {
         let mut log = with_list(3);
-        assert!(log.execute(transaction.clone(), Vec::new()).exceeds_level_3());
         assert_eq!(log.refusal_of(transaction.clone(), Vec::new()), Some(Refusal::Malformed));
         log.transact(1, transaction, false);
         assert_eq!(log.store.collections().check(), Ok(()));

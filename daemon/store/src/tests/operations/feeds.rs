@@ -21,7 +21,6 @@ fn a_post_is_recorded_only_if_its_feed_is_watched_and_its_conditions_hold() {
         let mut transaction = Transaction::single(mailbox.clone(), post(bytes));
         transaction.conditions.push(Condition { key: key(true, 1), test });
         let call = log.execute(transaction, Vec::new());
-        assert!(call.exceeds_level_3());
         assert_eq!(log.call(1, &call), log.call(1, &call));
     }
     let posted: Vec<_> =

@@ -1,6 +1,6 @@
 //! Transactions at the limits on memory, keys and time to live.
 
-use haystack_wire::message::data::{KEYS_MAX, LEVEL_3_OPERATIONS_MAX, LEVEL_3_TTL_MAX_MS, TTL_MAX_MS};
+use haystack_wire::message::data::{KEYS_MAX, TTL_MAX_MS};
 
 use super::*;
 
@@ -111,27 +111,6 @@ fn transaction_that_would_copy_far_too_much_is_refused_before_it_is_appended() {
 }
 
 #[test]
-fn long_lists_and_times_to_live_exceed_level_3_but_a_leaders_own_unlock_does_not() {
-    let mut log = Log::new();
-    for extra in [0, 1] {
-        let keys = keys_in(FIRST..=LAST, LEVEL_3_OPERATIONS_MAX + extra);
-        let expiry = Expiry::After(LEVEL_3_TTL_MAX_MS + extra as u64);
-        let update = Update { key: keys[0].clone(), lock: version(0), change: Change::Expire(expiry) };
-        let wanted = keys.iter().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
-        let calls = [
-            Call::Prepare { id: FOREIGN, patience_ms: 1, growth: 0, keys: wanted },
-            log.for_all(&keys, &Action::Delete),
-            log.for_all(&keys[..1], &set("v", expiry)),
-            Call::Finish { id: FOREIGN, updates: vec![update], unchanged: Vec::new() },
-            Call::Finish { id: FOREIGN, updates: Vec::new(), unchanged: keys.clone() },
-        ];
-        assert_eq!(calls.each_ref().map(Call::exceeds_level_3), [extra > 0; 5]);
-        log.call(1, &calls[0]);
-        assert!(!log.store.locks().finish_call(FOREIGN, Vec::new(), keys).unwrap().exceeds_level_3());
-    }
-}
-
-#[test]
 fn longest_time_to_live_is_exact_and_gets_a_timer_only_when_it_is_near() {
     let mut log = Log::new();
     let key = key(true, 0);
@@ -140,9 +119,10 @@ fn longest_time_to_live_is_exact_and_gets_a_timer_only_when_it_is_near() {
         (log.store.keys().item(&key, true, 0).unwrap().ttl_ms, log.store.keys().next_due()),
         (Some(TTL_MAX_MS), None)
     );
-    log.run(SECOND, &key, Action::Expire(Expiry::After(LEVEL_3_TTL_MAX_MS)));
-    log.call(LEVEL_3_TTL_MAX_MS * 1000, &Call::Tick { free: 1 });
-    assert_eq!(log.store.keys().next_due(), Some(LEVEL_3_TTL_MAX_MS * 1000 + SECOND));
+    let ten_years_ms = 3653 * 24 * 3600 * 1000;
+    log.run(SECOND, &key, Action::Expire(Expiry::After(ten_years_ms)));
+    log.call(ten_years_ms * 1000, &Call::Tick { free: 1 });
+    assert_eq!(log.store.keys().next_due(), Some(ten_years_ms * 1000 + SECOND));
 }
 
 #[test]

@@ -437,24 +437,6 @@ fn disk_space_reserved_for_checkpoints_survives_a_restart() {
 }
 
 #[test]
-fn damaged_checkpoint_gives_the_node_a_new_id_in_a_mixed_version_cluster() {
-    let mut scenario = scenario(3, 1);
-    scenario.first_release = vec![1, 2];
-    scenario.storage.iter_mut().for_each(|storage| storage.conversion = 0);
-    let mut sim = Cluster::new(1, scenario, Mutations::none());
-    sim.world.disks[0].is_durable = true;
-    sim.pass(5 * SECONDS).unwrap();
-    let old = sim.world.id_at(0);
-    sim.cut_power(&[0]);
-    sim.world.mark_damaged(0);
-    for path in sim.world.disks[0].data_files().iter().filter(|path| path.contains("checkpoint")) {
-        sim.world.disks[0].files.rot(path, Rot::Flip, 30).unwrap();
-    }
-    finish(&mut sim).unwrap();
-    assert_ne!(sim.world.id_at(0), old);
-}
-
-#[test]
 #[ignore = "tests/run simulations"]
 fn any_dead_node_can_be_removed() {
     for at in 0..4 {
@@ -473,7 +455,7 @@ fn any_dead_node_can_be_removed() {
 fn older_release_refuses_to_inspect_data_written_at_a_higher_feature_level() {
     let sim = start(1, scenario(3, 1));
     let mut config = daemon_config(&sim.world, 0);
-    config.feature_level = Level::LATEST.previous();
+    config.feature_level = Level::OLDEST;
     let result = storage::inspect(&mut Files(&mut sim.world.disks[0].files.synced()), DATA, &config);
     assert_eq!(result.err(), Some(storage::Error::Newer { path: DATA.to_owned() }));
 }

@@ -67,6 +67,7 @@ fn datagrams(keys: KeyRing) -> [Vec<u8>; 5] {
     let hello = Parameters {
         versions,
         features: Some(5),
+        levels: None,
         random,
         cookie,
         reset_token: keys.reset_token(NETWORK, CID),

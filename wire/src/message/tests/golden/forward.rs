@@ -53,7 +53,6 @@ fn predecessors_match_golden_bytes() {
         transaction: Transaction::default(),
         remote: Vec::new(),
     };
-    assert!(Envelope::is_chained(&encode_whole(&call)));
     assert_eq!(Call::receipts(&encode_whole(&call)), Some(Vec::new()));
     check(&[(call, "18 ff 01 03 05 40c8 08 00 05 40c8 09 08 00 00 00 00")]);
 }

@@ -8,7 +8,7 @@ use haystack_wire::Instant;
 use haystack_wire::datagram::DropReason;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::NodeId;
-use haystack_wire::link::{Features, LinkId};
+use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::directory::{DirectoryMessage, Standing};
 use haystack_wire::message::membership::{Beacon, Meta};
@@ -120,8 +120,16 @@ impl Cluster {
         let fenced = (self.is_fenced() && self.id().is_some()).then_some(FENCED);
         let mode = self.profiles.mode();
         let awaiting = (mode.awaits_restore && mode.restore.is_none()).then_some(AWAITS_RESTORE);
-        let sentences =
-            [fenced, awaiting, self.conflicts.first(), copies.as_deref(), Some(reason.as_str()), hint];
+        let releases = self.release_warnings.obstacle();
+        let sentences = [
+            fenced,
+            awaiting,
+            self.conflicts.first(),
+            releases,
+            copies.as_deref(),
+            Some(reason.as_str()),
+            hint,
+        ];
         sentences.into_iter().flatten().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(". ")
     }
 
@@ -188,7 +196,7 @@ impl Cluster {
                     send(cx, from, DirectoryMessage::MapPull { held: self.epoch() });
                 }
             }
-            DirectoryMessage::MapPull { held } => self.on_map_pull(cx, link, from, held),
+            DirectoryMessage::MapPull { held } => self.on_map_pull(cx, from, held),
             DirectoryMessage::Map(map) => self.on_map_from_peer(cx, map),
             DirectoryMessage::MapDelta(delta) => self.on_map_delta(cx, from, delta),
             other => self.bootstrap.on_message(cx.now, from, other),
@@ -199,8 +207,7 @@ impl Cluster {
     /// arrives after a newer one.
     pub(super) fn introduce(&mut self, cx: &mut Context<'_>, link: LinkId) {
         let message = PeerMessage::Directory(self.bootstrap.introduction());
-        let understands = cx.transport.endpoint().has_feature(link, Features::DETAILS);
-        let mandate = self.bootstrap.offered_mandate().filter(|_| understands).map(PeerMessage::Mandate);
+        let mandate = self.bootstrap.offered_mandate().map(PeerMessage::Mandate);
         if self.send_inventory(cx, link)
             && mandate
                 .iter()

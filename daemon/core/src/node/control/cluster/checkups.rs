@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
-use haystack_wire::link::Features;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::health::{Checkup, Concern, Finding, Fitness, Probe, Term};
 use haystack_wire::message::membership::MemberState;
@@ -124,9 +123,7 @@ impl Checkups {
         if has_checkup {
             self.examine(cx);
         }
-        let understands =
-            |(link, _): &(_, NodeId)| cx.transport.endpoint().has_feature(*link, Features::HEALTH);
-        for (link, node) in cx.transport.peers().filter(understands).collect::<Vec<_>>() {
+        for (link, node) in cx.transport.peers().collect::<Vec<_>>() {
             // Probes ride on the failure detector's heartbeats, so other peers get none.
             let is_probed = membership.watches(node);
             if is_probed {

@@ -15,7 +15,7 @@
 
 use haystack_wire::frame::Class;
 use haystack_wire::ids::NodeId;
-use haystack_wire::level::{Feature, Level};
+use haystack_wire::level::Level;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::copies::Inventory;
@@ -61,7 +61,8 @@ impl Cluster {
     pub(super) fn offer_first_map(&mut self, cx: &mut Context<'_>, list: &BootstrapProposal) {
         self.inventories.retain(|node, _| list.founders.iter().any(|founder| founder.node == *node));
         let levels = list.founders.iter().map(|founder| self.profiles.supported_by(founder.node));
-        let mut level = levels.fold(self.config.feature_level, Level::min);
+        let level =
+            self.config.first_level.unwrap_or_else(|| levels.fold(self.config.feature_level, Level::min));
         // A fork inherits the settings of the original cluster, as it inherits the partitions.
         let splitting = match self.inventories.values().max_by_key(|inventory| inventory.epoch) {
             Some(newest) => newest.splitting,
@@ -69,17 +70,8 @@ impl Cluster {
                 SplitSettings { auto_split: self.config.partitions == AUTO_PARTITIONS, partition_size: None }
             }
         };
-        if splitting != SplitSettings::default() {
-            // Members that agreed on `auto` or on a fork support this level, even if their profiles have not arrived.
-            level = level.with(Feature::Splitting);
-        }
-        // Members that agreed on a restore have all shown by their mandates that they support its level.
         let awaits_restore = Creation::of(list.cluster).is_some_and(|it| it.mandate == Mandate::Restore);
-        if awaits_restore {
-            level = level.with(Feature::Mandates);
-        }
         let mode = ClusterMode { level, splitting, awaits_restore, ..ClusterMode::default() };
-        let mode = ClusterMode { level: self.config.first_level.unwrap_or(mode.level), ..mode };
         let map = match self.inventories.is_empty() {
             true => Some(bootstrap_map(list)),
             false => self.fork_waits_for().is_none().then(|| fork::first_map(list, &self.inventories)),

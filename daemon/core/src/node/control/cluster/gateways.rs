@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
-use haystack_wire::level::Feature;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::gateways::GatewayReport;
@@ -14,7 +13,6 @@ use haystack_wire::message::membership::{MemberState, RESP_SENTINEL_TAG};
 use haystack_wire::message::roles::Suitability;
 
 use super::membership::Membership;
-use super::profiles::Profiles;
 use crate::group::Group;
 use crate::membership::primary::Primary;
 use crate::node::control::Context;
@@ -69,7 +67,6 @@ impl Gateways {
         &mut self,
         cx: &mut Context<'_>,
         membership: &Membership,
-        profiles: &Profiles,
         fitness: impl Fn(NodeId) -> Fitness,
     ) {
         self.next_review = cx.now + REVIEW_PAUSE;
@@ -98,15 +95,10 @@ impl Gateways {
             silence,
             suitability,
         );
-        self.send_reports(cx, profiles, |node| fitness(node) == Fitness::Impaired);
+        self.send_reports(cx, |node| fitness(node) == Fitness::Impaired);
     }
 
-    fn send_reports(
-        &mut self,
-        cx: &mut Context<'_>,
-        profiles: &Profiles,
-        is_impaired: impl Fn(NodeId) -> bool,
-    ) {
+    fn send_reports(&mut self, cx: &mut Context<'_>, is_impaired: impl Fn(NodeId) -> bool) {
         if self.confirm_at.take_if(|at| *at <= cx.now).is_some() {
             self.sent.clear();
         }
@@ -116,8 +108,7 @@ impl Gateways {
         let is_doubtful =
             |node| report != GatewayReport::default() && (is_impaired(self.me) || is_impaired(node));
         let lacks_report = |(link, node): &(LinkId, NodeId)| {
-            (self.sent.get(link).copied().unwrap_or_default() != report || is_doubtful(*node))
-                && profiles.supported_by(*node).has(Feature::GatewayReports)
+            self.sent.get(link).copied().unwrap_or_default() != report || is_doubtful(*node)
         };
         let may_repeat = self.next_repeat <= cx.now;
         for (link, node) in cx.transport.peers().filter(lacks_report).collect::<Vec<_>>() {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId};
-use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::{DirectoryMessage, MapDelta, NodeState, Partition, PartitionMap};
@@ -132,10 +131,9 @@ impl Cluster {
         }
     }
 
-    pub(super) fn on_map_pull(&mut self, cx: &mut Context<'_>, link: LinkId, from: NodeId, held: Epoch) {
+    pub(super) fn on_map_pull(&mut self, cx: &mut Context<'_>, from: NodeId, held: Epoch) {
         let Some(map) = self.map().filter(|map| map.epoch > held) else { return };
-        let reads_deltas = cx.transport.endpoint().has_feature(link, Features::MAP_DELTAS);
-        let delta = reads_deltas.then(|| self.map_changes.delta(map, held)).flatten();
+        let delta = self.map_changes.delta(map, held);
         let answer = delta.map_or_else(|| DirectoryMessage::Map(map.clone()), DirectoryMessage::MapDelta);
         self.stats.map_bytes_sent += answer.encoded_len() as u64;
         cx.transport.send_control(cx.now, &[from], &PeerMessage::Directory(answer));

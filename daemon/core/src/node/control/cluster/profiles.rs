@@ -1,33 +1,26 @@
 //! Profiles, in which linked peers tell each other their supported feature level, the cluster's mode, their disk's
 //! state and how far they have synced their log.
 
-use std::time::Duration;
-
-use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
-use haystack_wire::level::{Feature, Level};
+use haystack_wire::level::Level;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::directory::{NODES_LIMIT, PartitionMap};
 use haystack_wire::message::maintenance::{ClusterMode, Condition, DiskState, Profile, SyncMark};
-use haystack_wire::sorted::SortedMap;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 use haystack_wire::storage::{PeerFacts, Witness};
 
 use crate::node::control::Context;
 use crate::node::worker::Worker;
 use crate::storage::Journal;
 
-/// Every peer looks outdated until its profile arrives. One that has sent none for this long may run version 0.1.0.
-pub(super) const GRACE: Duration = Duration::from_secs(3);
-
 #[derive(Debug)]
 struct Peer {
     link: LinkId,
-    linked_at: Instant,
     witnessed: Option<SyncMark>,
     sent: Option<Profile>,
-    /// The peer's latest profile. Stays `None` if the peer runs version 0.1.0.
+    /// The peer's latest profile, once the first has arrived.
     received: Option<Profile>,
 }
 
@@ -41,6 +34,8 @@ pub(in crate::node) struct Profiles {
     epoch: Epoch,
     peers: SortedMap<NodeId, Peer>,
     marks: SortedMap<NodeId, SyncMark>,
+    /// The peers that support less than [`Level::OLDEST`]. Every delivery is checked against this.
+    outdated: SortedSet<NodeId>,
 }
 
 impl Profiles {
@@ -67,18 +62,24 @@ impl Profiles {
     /// out before it can vote.
     pub(super) fn handle_link_up(&mut self, cx: &mut Context<'_>, link: LinkId, node: NodeId) {
         let witnessed = self.marks.get(&node).copied();
-        self.peers.insert(node, Peer { link, linked_at: cx.now, witnessed, sent: None, received: None });
+        self.peers.insert(node, Peer { link, witnessed, sent: None, received: None });
         self.send(cx);
     }
 
     pub(super) fn handle_link_down(&mut self, cx: &mut Context<'_>, node: NodeId) {
         self.peers.remove(&node);
+        self.outdated.remove(&node);
         cx.worker.set_peer_disk(node, DiskState::Healthy);
     }
 
     pub(super) fn handle_profile(&mut self, cx: &mut Context<'_>, from: NodeId, profile: Profile) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         let is_first = peer.received.replace(profile).is_none();
+        if profile.supported.includes(Level::OLDEST) {
+            self.outdated.remove(&from);
+        } else {
+            self.outdated.insert(from);
+        }
         cx.worker.set_peer_disk(from, profile.disk);
         if cx.worker.journal().is_some_and(Journal::is_closed) {
             return;
@@ -142,26 +143,18 @@ impl Profiles {
         self.marks.get(&node).copied()
     }
 
-    /// The highest feature level that a node is known to support. A durable node supports at least `Feature::Profiles`,
-    /// even if its profile has not arrived.
+    /// The highest feature level that a node is known to support. One whose profile has not arrived can take part only if
+    /// it supports [`Level::OLDEST`].
     pub(in crate::node) fn supported_by(&self, node: NodeId) -> Level {
-        match self.peers.get(&node).and_then(|peer| peer.received) {
-            _ if node == self.me => self.supported,
-            Some(profile) => profile.supported,
-            None if node.is_durable() => Feature::Profiles.level(),
-            None => Level::FIRST,
-        }
+        self.reported_by(node).unwrap_or(Level::OLDEST)
     }
 
-    /// Whether a peer's profile is still to come, so that the peer may support more than [`Self::supported_by`] says.
-    pub(in crate::node) fn awaits_profile(&self, now: Instant, node: NodeId) -> bool {
-        // At a level with profiles, no member runs a release without them.
-        let is_due = |peer: &Peer| self.mode.level.has(Feature::Profiles) || now < peer.linked_at + GRACE;
-        self.peers.get(&node).is_some_and(|peer| peer.received.is_none() && is_due(peer))
+    /// Whether a linked peer's release is older than the previous one, so that it takes no part in the cluster.
+    pub(in crate::node) fn is_outdated(&self, node: NodeId) -> bool {
+        self.outdated.contains(&node)
     }
 
-    /// The condition of this node, or of a linked peer. A peer without a profile, such as one that runs version 0.1.0,
-    /// is assumed healthy.
+    /// The condition of this node, or of a linked peer. A peer is assumed healthy until its profile arrives.
     pub(in crate::node) fn condition_of(&self, worker: &Worker, node: NodeId) -> Option<Condition> {
         if node == self.me {
             return Some(self.own_condition(worker));
@@ -193,12 +186,8 @@ impl Profiles {
         }
     }
 
-    /// Sends this node's profile to each peer if it has changed. A peer too old to understand profiles gets only the
-    /// first one.
+    /// Sends this node's profile to each peer if it has changed. Changes follow once the peer's own profile has arrived.
     fn send(&mut self, cx: &mut Context<'_>) {
-        if !self.supported.has(Feature::Profiles) {
-            return;
-        }
         let Self { cluster, epoch, mode, .. } = *self;
         let Condition { supported, disk, volatile, halted, vacant, quarantined } =
             self.own_condition(cx.worker);
@@ -234,24 +223,5 @@ impl Profiles {
                 peer.sent = Some(profile);
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_peer_without_a_profile_counts_as_old_only_after_the_grace_and_at_the_first_level() {
-        let node = NodeId([2; 16]);
-        let mut profiles = Profiles::new(NodeId([1; 16]), Level::LATEST);
-        let linked_at = Instant::ZERO;
-        profiles
-            .peers
-            .insert(node, Peer { link: LinkId(0), linked_at, witnessed: None, sent: None, received: None });
-        assert!(profiles.awaits_profile(linked_at + GRACE / 2, node));
-        assert!(!profiles.awaits_profile(linked_at + GRACE, node));
-        profiles.mode.level = Feature::Profiles.level();
-        assert!(profiles.awaits_profile(linked_at + GRACE, node));
     }
 }

@@ -1,41 +1,113 @@
-//! Logs the nodes whose release is too old for the cluster's feature level. The coordinator does not admit them, and an old
-//! daemon cannot tell why.
+//! Names the programs whose release does not work with this node, since an old program cannot tell why it is refused.
+//!
+//! | Program | Known by | Effect |
+//! |---|---|---|
+//! | Lacks a feature bit, or has no feature level in common with this node | Its handshake | It gets no link |
+//! | A daemon that supports less than [`Level::OLDEST`] | Its profile | All but its profile and its gossip is ignored |
+//! | A daemon that supports less than the cluster's level | Its profile | The coordinator does not admit it |
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
-use haystack_wire::sorted::SortedMap;
+use haystack_wire::level::Level;
+use haystack_wire::link::{Age, Incompatible};
 use slog::warn;
 
 use super::Cluster;
-use super::profiles::GRACE;
 use crate::node::control::Context;
+use crate::node::transport::Transport;
 
-/// How often the warning is repeated.
+/// How often a warning is repeated.
 const REPEAT_PERIOD: Duration = Duration::from_secs(300);
+/// The most warnings in one such period, about daemons and about clients.
+const WARNINGS_MAX: usize = 64;
 
-/// When to warn next, for each linked node that is too old.
-pub(super) type Outdated = SortedMap<NodeId, Instant>;
+#[derive(Debug, Default)]
+pub(super) struct Warnings {
+    /// Until when each address needs no further warning.
+    daemons: BTreeMap<SocketAddr, Instant>,
+    clients: BTreeMap<SocketAddr, Instant>,
+    /// Names one of the daemons that this node cannot work with at present.
+    obstacle: Option<String>,
+}
+
+impl Warnings {
+    /// A sentence for the status, if this node cannot work with some daemon.
+    pub(super) fn obstacle(&self) -> Option<&str> {
+        self.obstacle.as_deref()
+    }
+
+    /// Whether to warn about a process now.
+    fn is_due(&mut self, now: Instant, addr: SocketAddr, is_daemon: bool) -> bool {
+        // Each run of a client has another port.
+        let (warned, key) = if is_daemon {
+            (&mut self.daemons, addr)
+        } else {
+            (&mut self.clients, SocketAddr::new(addr.ip(), 0))
+        };
+        warned.retain(|_, until| now < *until);
+        let is_due = warned.len() < WARNINGS_MAX && !warned.contains_key(&key);
+        if is_due {
+            warned.insert(key, now + REPEAT_PERIOD);
+        }
+        is_due
+    }
+}
 
 impl Cluster {
-    pub(super) fn warn_of_old_releases(&mut self, cx: &Context<'_>) {
-        let level = cx.worker.mode().level;
-        let previous = std::mem::take(&mut self.outdated);
-        let peers =
-            cx.transport.peers().map(|(_, node)| node).filter(|node| cx.transport.hears(cx.now, *node));
-        for node in peers.chain([self.me()]) {
-            let supported = self.profiles.supported_by(node);
-            if supported.includes(level) {
-                continue;
+    /// Whether a node may gossip, but its release keeps it from all other work with this one.
+    pub(in crate::node) fn is_shut_out(
+        &self,
+        now: Instant,
+        transport: &Transport,
+        node: NodeId,
+        addr: SocketAddr,
+    ) -> bool {
+        self.profiles.is_outdated(node) || transport.endpoint().incompatible(now).any(|it| it.addr == addr)
+    }
+
+    pub(super) fn warn_of_releases(&mut self, cx: &Context<'_>) {
+        let mut obstacles = Vec::new();
+        for Incompatible { addr, is_daemon, age } in cx.transport.endpoint().incompatible(cx.now) {
+            if self.release_warnings.is_due(cx.now, addr, is_daemon) {
+                warn!(self.log, "connection refused: incompatible release"; "address" => %addr,
+                    "program" => if is_daemon { "daemon" } else { "client" }, "remedy" => remedy(age, is_daemon));
             }
-            let mut due = previous.get(&node).copied().unwrap_or(cx.now + GRACE);
-            if due <= cx.now {
-                due = cx.now + REPEAT_PERIOD;
-                warn!(self.log, "node refused: its release is too old for the cluster's feature level; upgrade and restart it";
-                    "peer" => self.names.describe(node), "supported_level" => supported.number(), "cluster_level" => level.number());
-            }
-            self.outdated.insert(node, due);
+            obstacles.extend(is_daemon.then_some((addr, age)));
         }
+        let needed = cx.worker.mode().level.max(Level::OLDEST);
+        let heard = cx.transport.peers().filter(|(_, node)| cx.transport.hears(cx.now, *node));
+        let peers = heard.filter_map(|(_, node)| Some((node, cx.transport.path_to(node)?.addr)));
+        for (node, addr) in peers.chain([(self.me(), self.config.advertise)]) {
+            let Some(supported) = self.profiles.reported_by(node).filter(|it| !it.includes(needed)) else {
+                continue;
+            };
+            if self.release_warnings.is_due(cx.now, addr, true) {
+                warn!(self.log, "node refused: its release is too old for the cluster's feature level; upgrade and restart it";
+                    "peer" => self.name_of(node), "address" => %addr, "supported_level" => supported.number(),
+                    "needed_level" => needed.number());
+            }
+            // Without a map, a status may have no row for that node.
+            obstacles.extend(
+                (self.map.is_none() && self.profiles.is_outdated(node)).then_some((addr, Age::TooOld)),
+            );
+        }
+        self.release_warnings.obstacle =
+            obstacles.into_iter().min_by_key(|(addr, _)| *addr).map(|(addr, age)| {
+                format!("the daemon at {addr} runs an incompatible release: {}", remedy(age, true))
+            });
+    }
+}
+
+const fn remedy(age: Age, is_daemon: bool) -> &'static str {
+    match (age, is_daemon) {
+        (Age::TooOld, true) => "upgrade haystackd there, and restart it",
+        (Age::TooOld, false) => {
+            "upgrade haystackctl there, or rebuild the program with this release's client library"
+        }
+        (Age::TooNew, _) => "upgrade this daemon, or run at most the next release there",
     }
 }

@@ -9,8 +9,8 @@
 //! # Contents
 //!
 //! The directory holds one versioned record with the users, the cluster keys, `memory_limit` and the state of the scheduled
-//! backups. The record needs feature level 6. From level 7, it also names its cluster, and holds the cache rules and named
-//! settings, which only their readers interpret. `daemon/coordinator/src/shared.rs` checks the changes.
+//! backups. It also names its cluster, and holds the cache rules and named settings, which only their readers
+//! interpret. `daemon/coordinator/src/shared.rs` checks the changes.
 //!
 //! # Starts and outages
 //!
@@ -37,8 +37,7 @@ use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{ClusterId, GroupId, NodeId};
 use haystack_wire::keys::KeyRing;
-use haystack_wire::level::Feature;
-use haystack_wire::link::{Features, LinkId};
+use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::directory::PartitionMap;
@@ -69,8 +68,6 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 struct Peer {
     link: LinkId,
-    /// False if the peer's release has no shared configuration.
-    understands: bool,
     sent: Option<Holding>,
     received: Option<Holding>,
 }
@@ -148,25 +145,14 @@ impl SharedCopy {
     }
 
     /// The configuration without the keys, which would make an administrator's client key as strong as the cluster key.
-    pub(in crate::node) fn reading(&self, transport: &Transport, link: LinkId) -> Reading {
-        let mut shared = self.copy_for(transport, link);
+    pub(in crate::node) fn reading(&self) -> Reading {
+        let mut shared = SharedConfig::clone(&self.shared);
         shared.ring.iter_mut().for_each(|ring| ring.text.clear());
         Reading { shared, local: self.local.clone(), keys: self.holding.keys.clone() }
     }
 
-    /// The configuration in a format that the other end of a link can read.
-    fn copy_for(&self, transport: &Transport, link: LinkId) -> SharedConfig {
-        let copy = SharedConfig::clone(&self.shared);
-        if transport.endpoint().has_feature(link, Features::DETAILS) {
-            copy
-        } else {
-            copy.without_extension()
-        }
-    }
-
-    pub(super) fn handle_link_up(&mut self, cx: &Context<'_>, link: LinkId, node: NodeId) {
-        let understands = cx.transport.endpoint().has_feature(link, Features::SHARED_CONFIG);
-        self.peers.insert(node, Peer { link, understands, sent: None, received: None });
+    pub(super) fn handle_link_up(&mut self, link: LinkId, node: NodeId) {
+        self.peers.insert(node, Peer { link, sent: None, received: None });
     }
 
     pub(super) fn handle_link_down(&mut self, node: NodeId) {
@@ -210,7 +196,7 @@ impl SharedCopy {
     /// Tells the peers what this node holds, and asks one for a newer version. Returns whether there is such a version.
     fn exchange(&mut self, cx: &mut Context<'_>, cluster: Option<ClusterId>) -> bool {
         self.holding.cluster = cluster;
-        for (node, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.understands) {
+        for (node, peer) in &mut self.peers {
             let is_news = peer
                 .sent
                 .as_ref()
@@ -235,7 +221,7 @@ impl SharedCopy {
     /// Whether the node has asked enough peers. A decided version is on a majority of the directory, which every other
     /// majority overlaps.
     fn has_asked_around(&mut self, cx: &Context<'_>, map: &PartitionMap) -> bool {
-        let has_answered = |peer: &Peer| !peer.understands || self.version_of(peer).is_some();
+        let has_answered = |peer: &Peer| self.version_of(peer).is_some();
         let replicas = &map.directory.replicas;
         let answers = replicas
             .iter()
@@ -316,10 +302,7 @@ impl Cluster {
         let members = self.membership.members().filter(|member| peers.responds(member.node));
         let live = Vec::from_iter(members.map(|member| (member.node, member.name.as_str())));
         let created_ms = self.id().and_then(Creation::of).map_or(0, |creation| creation.unix_ms);
-        // Below this level, a cluster whose backups are off looks like one whose timer has never run.
-        let is_expected =
-            self.config.expects_backups && self.profiles.mode().level.has(Feature::ExtendedConfig);
-        self.shared.shared.backup_verdict(created_ms, is_expected, &live)
+        self.shared.shared.backup_verdict(created_ms, self.config.expects_backups, &live)
     }
 
     fn adopt_shared(&mut self, cx: &mut Context<'_>, shared: Arc<SharedConfig>) {
@@ -363,14 +346,11 @@ impl Cluster {
         let link = peer.link;
         let is_member = copy.version_of(peer).is_some();
         match message {
-            // A release that is too old for the cluster's level may have brought its copy from another cluster.
-            SharedMessage::Holding(_)
-                if !self.profiles.supported_by(from).includes(cx.worker.mode().level) => {}
             SharedMessage::Holding(holding) => {
                 copy.peers.entry(from).and_modify(|peer| peer.received = Some(holding));
             }
             SharedMessage::Pull if is_member => {
-                let shared = copy.copy_for(cx.transport, link);
+                let shared = SharedConfig::clone(&copy.shared);
                 send(cx, link, SharedMessage::Copy(shared.into()));
             }
             SharedMessage::Copy(shared) if is_member => {

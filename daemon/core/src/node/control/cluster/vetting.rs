@@ -8,7 +8,7 @@ use haystack_wire::message::PeerMessage;
 use haystack_wire::message::copies::{Inquiry, Reference};
 use haystack_wire::message::directory::{NodeInfo, NodeState, PartitionMap};
 use haystack_wire::message::maintenance::SyncMark;
-use haystack_wire::message::membership::{Gossip, GossipBody};
+use haystack_wire::message::membership::Gossip;
 use haystack_wire::storage::{BOOTS_MAX, Revocation};
 use slog::warn;
 
@@ -81,21 +81,6 @@ impl Cluster {
             return self.answer_inquiry(cx, from, LinkEnd { node: inquiry.node, ..sender }, inquiry.token);
         }
         let is_duplicate = cx.transport.endpoint().duplicate_of(cx.now, from, sender).is_some();
-        if let (GossipBody::Digest { .. }, Some(advertised)) = (&gossip.body, gossip.advertised())
-            && let Some(addr) = [from, advertised].into_iter().find(|addr| self.vetting.withholds(*addr))
-        {
-            // Version 0.1.0 answers an inquiry with nothing but its own identity.
-            let finding = match () {
-                () if gossip.cluster != self.id() => Finding::Unknown,
-                () if sender.node == self.me() => Finding::SameId,
-                () if is_duplicate => Finding::OutdatedPeer,
-                () => Finding::Confirmed,
-            };
-            self.on_finding(cx, (addr, 0), sender.node, finding);
-            if !self.vetting.has_linked() || self.vetting.withholds(addr) {
-                return;
-            }
-        }
         // Ignore gossip while vetting holds the node, as well as delayed datagrams from an earlier boot of this node.
         if self.vetting.is_held() || sender.node == self.me() && sender.boot < self.local.boot {
             return;
@@ -148,7 +133,7 @@ impl Cluster {
     }
 
     /// Stops this node if its disk lacks writes that a peer saw it sync. Vetting may have missed that peer, because it
-    /// was down or runs version 0.1.0.
+    /// was down.
     pub(super) fn check_witness(&self, cx: &mut Context<'_>, mark: SyncMark) {
         if let Some(journal) = cx.worker.journal_mut().filter(|journal| !journal.covers(mark)) {
             match self.vetting.situation().moved_from {

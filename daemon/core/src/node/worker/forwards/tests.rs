@@ -1,15 +1,8 @@
 //! The checks and limits of a worker that leads one partition and has an executor.
 
 use haystack_wire::ids::LogIndex;
-use haystack_wire::level::{Feature, Level};
-use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{
-    Action, Call, Change, Date, Expiry, Transaction, TransactionId, UNCOMMITTED, Update,
-};
-use haystack_wire::message::large::{LARGE_SEQ, LargeCall, Share};
-use haystack_wire::message::patch::Patch;
+use haystack_wire::message::data::{Action, Call, Transaction};
 use haystack_wire::message::turn::{CommitOptions, Envelope};
-use haystack_wire::slot::slot_of;
 
 use super::*;
 use crate::node::worker::load::tests::{GROUP, leader, operations};
@@ -44,7 +37,7 @@ fn send(worker: &mut Worker, now: Instant, rights: Rights, command: &Bytes) -> O
 }
 
 #[test]
-fn forwards_and_receipts_need_all_rights_and_level_5() {
+fn forwards_and_receipts_need_all_rights() {
     let transaction = Transaction::single("k".into(), Action::Delete);
     let call = Call::ExecuteFor {
         after: Vec::new(),
@@ -61,58 +54,7 @@ fn forwards_and_receipts_need_all_rights_and_level_5() {
         for rights in (0..7).map(Rights::from_bits) {
             assert_eq!(send(&mut worker, now, rights, &command), Some(Outcome::Refused(Refusal::Forbidden)));
         }
-        for level in (1..=Feature::Forwarding.level().number()).map(Level::new) {
-            worker.mode.level = level;
-            let expected = (!level.has(Feature::Forwarding)).then_some(Outcome::Refused(Refusal::Malformed));
-            assert_eq!(send(&mut worker, now, Rights::ALL, &command), expected);
-        }
-    }
-}
-
-#[test]
-fn large_commits_need_level_5() {
-    let open = LargeCall::Open { home: slot_of(b"k"), slots: Vec::new() }.to_command();
-    let (mut worker, now) = start();
-    for level in (1..=Feature::LargeValues.level().number()).map(Level::new) {
-        worker.mode.level = level;
-        let expected = (!level.has(Feature::LargeValues)).then_some(Outcome::Refused(Refusal::Malformed));
-        assert_eq!(send(&mut worker, now, Rights::ALL, &open), expected);
-    }
-}
-
-#[test]
-fn a_slice_that_hides_rows_needs_level_6() {
-    let id = TransactionId { session: SESSION, seq: LARGE_SEQ, home: slot_of(b"k") };
-    let share = Share { slots: SlotRange { first: id.home, last: id.home }, below: LogIndex::ZERO };
-    let slice = LargeCall::HidingSlice { id, share, work: 1, serial: 0 }.to_command();
-    let (mut worker, now) = start();
-    for level in [Feature::HiddenCuts.level().previous(), Feature::HiddenCuts.level()] {
-        worker.mode.level = level;
-        let expected = (!level.has(Feature::HiddenCuts)).then_some(Outcome::Refused(Refusal::Malformed));
-        assert_eq!(send(&mut worker, now, Rights::ALL, &slice), expected);
-    }
-}
-
-#[test]
-fn a_call_with_a_date_is_put_off_until_level_5() {
-    assert_put_off(Change::Expire(Expiry::of(Some(1000), Date::new(7))), Feature::Dates.level());
-}
-
-#[test]
-fn a_call_with_a_patch_is_put_off_until_level_6() {
-    let patch = Patch { len: 1, growth: 0, expiry: Expiry::Keep, runs: Vec::new() };
-    assert_put_off(Change::Edit(patch.into_edit()), Feature::Patches.level());
-}
-
-fn assert_put_off(change: Change, needed: Level) {
-    let updates = vec![Update { key: "k".into(), lock: UNCOMMITTED, change }];
-    let id = TransactionId { session: SESSION, seq: 1, home: slot_of(b"k") };
-    let call = haystack_wire::codec::encode_whole(&Call::Finish { id, updates, unchanged: Vec::new() });
-    let (mut worker, now) = start();
-    for level in [needed.previous(), needed] {
-        worker.mode.level = level;
-        let expected = (level != needed).then_some(Outcome::Refused(Refusal::Overloaded));
-        assert_eq!(send(&mut worker, now, Rights::ALL, &call), expected);
+        assert_eq!(send(&mut worker, now, Rights::ALL, &command), None);
     }
 }
 

@@ -3,7 +3,6 @@
 use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::{HistoryId, NodeId};
 use haystack_wire::keys::Rights;
-use haystack_wire::level::Level;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::Command;
 use haystack_wire::message::data::Pattern;
@@ -28,7 +27,6 @@ pub(in crate::node::worker) fn leader() -> (Worker, Instant) {
     }
     assert!(group.leads());
     let mut worker = Worker::new(config, me, Rng::from_u64(2), slog::Logger::root(slog::Discard, slog::o!()));
-    worker.mode.level = Level::LATEST;
     worker.mode.splitting.auto_split = true;
     worker.place(group);
     worker.survey_partitions(now);

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::caches::{CacheReport, REPORTED_AGES};
 use haystack_wire::rng::Rng;
 use haystack_wire::sorted::SortedMap;
@@ -107,16 +106,8 @@ impl Survey {
     }
 
     /// Samples the replicas again if the survey is outdated, and returns whether it has.
-    pub(super) fn refresh(
-        &mut self,
-        now: Instant,
-        groups: &Groups,
-        level: Level,
-        has_excess: bool,
-        rng: &mut Rng,
-    ) -> bool {
-        let knows_reads = |group: &&Group| group.leads() || level.has(Feature::SharedRecency);
-        let sizes = groups.values().filter(knows_reads).map(|group| (group, group.evictable_bytes()));
+    pub(super) fn refresh(&mut self, now: Instant, groups: &Groups, has_excess: bool, rng: &mut Rng) -> bool {
+        let sizes = groups.values().map(|group| (group, group.evictable_bytes()));
         let caches = Vec::from_iter(sizes.filter(|(_, bytes)| *bytes > 0));
         let ids = || caches.iter().map(|(group, _)| group.id());
         let is_outdated = now >= self.taken_at + if has_excess { BUSY_PERIOD } else { IDLE_PERIOD }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
-use haystack_wire::level::Level;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::caches::CacheReport;
@@ -122,7 +121,6 @@ impl MemoryLimiter {
         &mut self,
         now: Instant,
         groups: &Groups,
-        level: Level,
         is_disk_slow: bool,
         rng: &mut Rng,
     ) -> Vec<(GroupId, Due)> {
@@ -130,7 +128,7 @@ impl MemoryLimiter {
         let is_blocked = needs.iter().any(|need| need.is_blocked) && !is_disk_slow;
         mutate!(self, StalledCacheAwaited => let is_blocked = false);
         self.survey.note_progress(now, groups, is_blocked);
-        if self.survey.refresh(now, groups, level, needs.iter().any(|need| need.settled > 0.0), rng) {
+        if self.survey.refresh(now, groups, needs.iter().any(|need| need.settled > 0.0), rng) {
             // The peers need the new ages.
             self.invalidate();
         }
@@ -282,7 +280,7 @@ impl MemoryLimiter {
             let is_sent = !is_current && send(*link, &PeerMessage::Memory(report.clone()));
             let Some(known) = is_sent.then_some(report).or(last) else { continue };
             self.sent.insert(*link, known);
-            // Without caches and blocks, the report is empty, and is never sent to an earlier release.
+            // Without caches and blocks, the report is empty.
             let Packing { unpacked, saved } = Packing::for_peer(groups, *node);
             let mut report = CacheReport::default();
             if self.budget.has_caches {

@@ -21,7 +21,7 @@ impl Packing {
         Self { unpacked, saved: unpacked - group.expected_bytes() }
     }
 
-    /// What to report to `peer`. That is nothing below the feature level at which blocks count, so no earlier release gets it.
+    /// What to report to `peer`.
     pub(super) fn for_peer(groups: &Groups, peer: NodeId) -> Self {
         let mut sum = Self::default();
         for group in groups.values().filter(|group| group.votes() && group.replicas().contains(&peer)) {
