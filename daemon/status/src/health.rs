@@ -372,6 +372,10 @@ pub(crate) fn cause(view: &View, row: &Row<'_>) -> Option<String> {
 fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
     let who = who(node);
     let is_founded = view.base.standing != Standing::Founding;
+    // A node whose messages are ignored does not count as up.
+    if let Some(refusal) = refusal(view, node) {
+        return Some(format!("{who} {refusal}"));
+    }
     if !node.up {
         let said = match node.state {
             Some(NodeState::Gone) => {
@@ -394,9 +398,6 @@ fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
             _ => format!("{who} does not answer"),
         };
         return Some(said);
-    }
-    if let Some(refusal) = refusal(view, node) {
-        return Some(format!("{who} {refusal}"));
     }
     if let Some(remedy) = address_remedy(view, node) {
         return Some(format!("{who} runs, but does not answer at this advertised address: {remedy}"));

@@ -43,7 +43,7 @@ impl Levels {
 pub(crate) fn refusal(view: &View, node: &NodeStatus) -> Option<String> {
     let level = Levels::current(&view.base).max(Level::OLDEST);
     let supported = view.condition(node.node)?.supported;
-    (node.up && !supported.includes(level)).then(|| {
+    (!supported.includes(level)).then(|| {
         format!(
             "is refused and stays standby: its release supports feature level {supported}, and the cluster needs {level}. \
              Upgrade haystackd there and restart it; the level cannot be lowered"

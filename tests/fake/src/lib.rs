@@ -12,10 +12,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Boot, DEFAULT_CLUSTER_NAME, LinkEnd, NetworkId, NodeId};
 use haystack_wire::keys::{KeyRing, Role};
-use haystack_wire::link::{Endpoint, EndpointConfig, Features, Limits, LinkEvent, LinkId};
+use haystack_wire::link::{Endpoint, EndpointConfig, Limits, LinkEvent, LinkId};
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::details::Details;
 use haystack_wire::message::{ClientMessage, ServerMessage};
@@ -39,14 +38,12 @@ pub fn config(node: NodeId) -> EndpointConfig {
 pub struct Server {
     /// The caller feeds it datagrams and time, and sends answers through it.
     pub endpoint: Endpoint,
-    accepts_batches: bool,
 }
 
 impl Server {
-    /// A server without links. If `config` offers no features, a batch from a client fails the test.
+    /// A server without links.
     pub fn new(config: EndpointConfig, now: Instant, rng: Rng) -> Self {
-        let accepts_batches = config.limits.features != Features::NONE;
-        Self { endpoint: Endpoint::new(config, now, rng), accepts_batches }
+        Self { endpoint: Endpoint::new(config, now, rng) }
     }
 
     /// Takes the messages that have arrived.
@@ -54,11 +51,8 @@ impl Server {
         let mut received = Vec::new();
         while let Some(event) = self.endpoint.poll_event() {
             let LinkEvent::Deliver { link, message, .. } = event else { continue };
-            if self.accepts_batches {
-                received.extend(batch::messages(&message).map(|message| (link, message.unwrap())));
-            } else {
-                received.push((link, decode_whole(&message, "ClientMessage").unwrap()));
-            }
+
+            received.extend(batch::messages(&message).map(|message| (link, message.unwrap())));
         }
         received
     }

@@ -293,7 +293,7 @@ impl Duel {
             let cookie = self.cookie.take();
             let parameters = Parameters {
                 versions: Some(VERSIONS),
-                features: Some(0),
+                features: Some(Limits::default().features),
                 random: Some(self.random_a),
                 cookie: cookie.as_deref(),
                 ..Parameters::default()
@@ -348,6 +348,7 @@ impl Duel {
         let random_b = [self.last_id as u8; 16];
         let parameters = Parameters {
             versions: Some(VERSIONS),
+            features: Some(Limits::default().features),
             random: Some(random_b),
             session: Some(0),
             ..Parameters::default()
