@@ -56,17 +56,6 @@ pub const COUNTERS_LIMIT: usize = 1024;
 /// The encoding of a counter or a setting.
 pub(super) const NAMED_NUMBER: Pair<Text, Amount> = Pair(Text(NAME_LIMIT), Amount);
 
-/// The name of the status counter for how long `peer` has been silent, in milliseconds. The counter is present only for
-/// peers that the daemon needs but cannot reach.
-pub fn silence_counter(peer: NodeId) -> String {
-    format!("peer.{peer}.silence_ms")
-}
-
-/// The name of the status counter that marks `node` as running but unreachable at its advertised address.
-pub fn misaddressed_counter(node: NodeId) -> String {
-    format!("peer.{node}.misaddressed")
-}
-
 /// Counter name prefixes of the read and write latency histograms. Each name ends with the bucket's upper bound in
 /// microseconds, or `inf`. Buckets are not cumulative.
 pub const LATENCY_COUNTERS: [&str; 2] = ["latency.read.", "latency.write."];

@@ -1,8 +1,5 @@
 //! The part of a status that grows from release to release. New facts go here, since a reader skips those that
 //! it does not know.
-//!
-//! Earlier releases send and read the facts about nodes only as named counters, of which a status has a limited number. The
-//! two conversions here are all that knows of those.
 
 #[cfg(test)]
 mod tests;
@@ -12,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::BufMut;
 
-use super::admin::{NAMED_NUMBER, Status, misaddressed_counter, silence_counter};
+use super::admin::NAMED_NUMBER;
 use super::caches::CacheUsage;
 use super::directory::NODES_LIMIT;
 use super::format::{ADDR_MIN, Addr, Amount, ByNode, Flag, Format, Many, Maybe, Plain, extensible};
@@ -20,8 +17,8 @@ use super::health::{Concern, Finding};
 use super::inspection::RedisLoad;
 use super::ledger::Ledger;
 use super::maintenance::Condition;
-use super::membership::{RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG, port_counter, primary_counter};
-use super::memory::{DiskShortfall, Footprint, MemoryUsage, Pressure};
+use super::membership::{RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG};
+use super::memory::{DiskShortfall, Footprint, MemoryUsage};
 use super::roles::ZONES;
 use super::shared::{BackupVerdict, NAMED_SETTINGS};
 use crate::codec::{Decode as _, DecodeError, Reader};
@@ -29,10 +26,8 @@ use crate::ids::NodeId;
 
 /// The gossip tags of the ports in [`NodeDetails::ports`].
 pub const PORT_TAGS: [&str; 3] = [RESP_TAG, RESP_CLUSTER_TAG, RESP_SENTINEL_TAG];
-/// The most counters for silent peers, and for findings, so that others still fit.
-const TROUBLES_MAX: usize = 128;
 
-/// What a daemon knows in addition to its [`Status`].
+/// What a daemon knows in addition to its [`Status`](super::admin::Status).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Details {
     /// The nodes about which anything is known.
@@ -41,9 +36,9 @@ pub struct Details {
     pub sentinel_primary: Option<NodeId>,
     /// The addresses of the nodes whose recent datagrams were encrypted with a key that the daemon lacks.
     pub other_keys: Vec<SocketAddr>,
-    /// The [named settings](super::shared::Extension::settings). `None` if the daemon's release has none.
+    /// The [named settings](super::shared::Extension::settings).
     pub settings: Option<Vec<(String, u64)>>,
-    /// The state of the scheduled backups. `None` if the daemon's release reports it only in counters.
+    /// The state of the scheduled backups.
     pub backups: Option<BackupVerdict>,
     /// The reports that this state follows from.
     pub ledger: Ledger,
@@ -87,71 +82,6 @@ impl NodeDetails {
     /// The port that the node announces under a tag.
     pub fn port(&self, tag: &str) -> Option<u64> {
         self.ports.iter().find(|(name, _)| name == tag).map(|(_, port)| *port)
-    }
-
-    fn is_healthy(&self) -> bool {
-        self.condition.is_none_or(Condition::is_healthy)
-            && self.protected_memory().is_none_or(|usage| usage.pressure() == Pressure::Normal)
-            && self.footprint.is_none_or(|it| !it.is_near_ceiling)
-    }
-}
-
-impl Details {
-    /// The entries for the [`Status::counters`] of the node `own`. The most important come first, since that list is cut.
-    pub fn to_counters(&self, own: NodeId) -> Vec<(String, u64)> {
-        let mut nodes = Vec::from_iter(self.nodes.iter().map(|(node, details)| (*node, details)));
-        nodes.sort_by_key(|(node, details)| (*node != own, details.is_healthy()));
-        let urgent = nodes.iter().take_while(|(node, details)| *node == own || !details.is_healthy()).count();
-        let silences = nodes.iter().filter_map(|(node, it)| Some((silence_counter(*node), it.silence_ms?)));
-        let misaddressed = nodes.iter().filter(|(_, it)| it.is_misaddressed);
-        let findings = nodes.iter().flat_map(|(node, it)| it.findings.iter().map(|it| it.to_counter(*node)));
-        let mut counters = Vec::from_iter(silences.take(TROUBLES_MAX));
-        counters.extend(misaddressed.map(|(node, _)| (misaddressed_counter(*node), 1)).take(TROUBLES_MAX));
-        counters.extend(findings.take(TROUBLES_MAX));
-        counters.extend(self.sentinel_primary.map(|node| (primary_counter(node), 1)));
-        for (rank, (node, it)) in nodes.iter().enumerate() {
-            counters.extend(it.condition.into_iter().flat_map(|condition| condition.to_counters(*node)));
-            counters.extend(it.memory.into_iter().flat_map(|usage| usage.to_counters(*node)));
-            if rank < urgent {
-                counters.extend(it.footprint.into_iter().flat_map(|footprint| footprint.to_counters(*node)));
-            }
-        }
-        for (node, it) in &nodes {
-            counters.extend(it.ports.iter().map(|(tag, port)| (port_counter(tag, *node), *port)));
-        }
-        for (node, it) in &nodes {
-            counters.extend(it.redis_load.into_iter().flat_map(|load| load.to_counters(*node)));
-        }
-        for (node, it) in &nodes[urgent..] {
-            counters.extend(it.footprint.into_iter().flat_map(|footprint| footprint.to_counters(*node)));
-        }
-        counters
-    }
-
-    /// What the counters of a status say, for a daemon that sends no details.
-    pub fn from_counters(status: &Status) -> Self {
-        let find = |wanted: String| status.counters.iter().find(|(name, _)| *name == wanted).map(|it| it.1);
-        let ids = || status.nodes.iter().filter_map(|row| row.node).chain([status.node]);
-        let about = |node| NodeDetails {
-            condition: Condition::from_status(status, node),
-            memory: MemoryUsage::from_status(status, node),
-            footprint: Footprint::from_status(status, node),
-            redis_load: RedisLoad::from_status(status, node),
-            findings: Finding::from_status(status, node).collect(),
-            silence_ms: find(silence_counter(node)),
-            is_misaddressed: find(misaddressed_counter(node)).is_some(),
-            ports: PORT_TAGS
-                .iter()
-                .filter_map(|tag| Some(((*tag).to_owned(), find(port_counter(tag, node))?)))
-                .collect(),
-            evictable_bytes: 0,
-            disk_shortfall: None,
-        };
-        Self {
-            nodes: ids().map(|node| (node, about(node))).collect(),
-            sentinel_primary: ids().find(|node| find(primary_counter(*node)).is_some()),
-            ..Self::default()
-        }
     }
 }
 

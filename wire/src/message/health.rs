@@ -1,6 +1,5 @@
 //! What nodes tell each other about their health (docs/internals/membership.md#health).
 
-use super::admin::Status;
 use super::format::{Amount, Counter, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use crate::ids::NodeId;
 use crate::level::{Feature, Level};
@@ -155,20 +154,6 @@ impl Finding {
     pub const fn of(concern: Concern) -> Self {
         Self { concern, amount: 0 }
     }
-
-    /// An entry for [`Status::counters`].
-    pub fn to_counter(self, node: NodeId) -> (String, u64) {
-        (format!("finding.{node}.{}", self.concern.name()), self.amount)
-    }
-
-    /// The findings about `node` that a status includes.
-    pub fn from_status(status: &Status, node: NodeId) -> impl Iterator<Item = Self> {
-        let prefix = format!("finding.{node}.");
-        status.counters.iter().filter_map(move |(name, amount)| {
-            let name = name.strip_prefix(&prefix)?;
-            Some(Self { concern: *Concern::ALL.iter().find(|it| it.name() == name)?, amount: *amount })
-        })
-    }
 }
 
 /// A setting on which clients depend, so that a difference makes them fail when they move to another daemon.
@@ -287,13 +272,11 @@ mod tests {
     use crate::codec::{Encode as _, VARINT_MAX};
     use crate::link::DATAGRAM_MAX_BYTES;
     use crate::message::PeerMessage;
-    use crate::message::directory::NAME_LIMIT;
 
     #[test]
-    fn every_finding_fits_into_a_counter_and_all_into_one_datagram() {
+    fn every_finding_fits_into_one_datagram() {
         let findings: Vec<_> =
             Concern::ALL.iter().map(|concern| Finding { concern: *concern, amount: VARINT_MAX }).collect();
-        assert!(findings.iter().all(|it| it.to_counter(NodeId([0; 16])).0.len() <= NAME_LIMIT));
         let vitals = Vitals { finding: Some(findings[0]), ..Vitals::default() };
         let terms = vec![Term { concern: Concern::Users, value: 0 }; 2 * TERMS_LIMIT];
         let checkup = Checkup { sequence: Some(1 << 59), vitals, findings, terms };

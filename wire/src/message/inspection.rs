@@ -9,7 +9,6 @@ use core::net::SocketAddr;
 use bytes::Bytes;
 
 use super::MESSAGE_LIMIT;
-use super::admin::Status;
 use super::client::KEY_LIMIT;
 use super::format::{Addr, Amount, Blob, Boxed, Many, Maybe, Plain, Text, record, tagged};
 use super::rows::Type;
@@ -192,38 +191,6 @@ pub struct RedisLoad {
     pub p50_us: u64,
     /// The 99th percentile of that time.
     pub p99_us: u64,
-}
-
-impl RedisLoad {
-    /// Entries for [`Status::counters`].
-    pub fn to_counters(self, node: NodeId) -> impl Iterator<Item = (String, u64)> {
-        let Self { connections, commands_per_minute, errors_per_minute, p50_us, p99_us } = self;
-        counter_names(node).into_iter().zip([
-            connections,
-            commands_per_minute,
-            errors_per_minute,
-            p50_us,
-            p99_us,
-        ])
-    }
-
-    /// The load of `node`, if the status includes it.
-    pub fn from_status(status: &Status, node: NodeId) -> Option<Self> {
-        let [connections, commands, errors, p50, p99] =
-            counter_names(node).map(|wanted| status.counters.iter().find(|(name, _)| *name == wanted));
-        Some(Self {
-            connections: connections?.1,
-            commands_per_minute: commands?.1,
-            errors_per_minute: errors?.1,
-            p50_us: p50?.1,
-            p99_us: p99?.1,
-        })
-    }
-}
-
-fn counter_names(node: NodeId) -> [String; 5] {
-    ["connections", "commands_per_min", "errors_per_min", "p50_us", "p99_us"]
-        .map(|field| format!("redis.{node}.{field}"))
 }
 
 tagged!(Question {

@@ -192,48 +192,6 @@ impl Condition {
     pub fn is_healthy(self) -> bool {
         self == Self::healthy(self.supported)
     }
-
-    /// Converts the condition to entries for [`Status::counters`]. Zeros are omitted, because that list has a size
-    /// limit.
-    pub fn to_counters(self, node: NodeId) -> impl Iterator<Item = (String, u64)> {
-        let is = |state| u32::from(self.disk == state);
-        let counts = [
-            ("level_max", self.supported.number()),
-            ("disk_low", is(DiskState::Low)),
-            ("disk_full", is(DiskState::Full)),
-            ("disk_stalled", is(DiskState::Stalled)),
-            ("volatile", self.volatile.into()),
-            ("halted", self.halted),
-            ("vacant", self.vacant),
-            ("quarantined", self.quarantined),
-        ];
-        let nonzero = counts.into_iter().filter(|(_, count)| *count > 0);
-        nonzero.map(move |(field, count)| (format!("condition.{node}.{field}"), count.into()))
-    }
-
-    /// The condition of `node`, if the status includes it.
-    pub fn from_status(status: &Status, node: NodeId) -> Option<Self> {
-        let prefix = format!("condition.{node}.");
-        let count = |field| {
-            let found = status.counters.iter().find(|(name, _)| name.strip_prefix(&prefix) == Some(field));
-            found.map(|(_, count)| u32::try_from(*count).unwrap_or(u32::MAX))
-        };
-        let supported = Level::new(count("level_max")?);
-        let states = [
-            ("disk_low", DiskState::Low),
-            ("disk_full", DiskState::Full),
-            ("disk_stalled", DiskState::Stalled),
-        ];
-        let disk = states.into_iter().find_map(|(field, state)| count(field).map(|_| state));
-        Some(Self {
-            supported,
-            disk: disk.unwrap_or_default(),
-            volatile: count("volatile").is_some(),
-            halted: count("halted").unwrap_or(0),
-            vacant: count("vacant").unwrap_or(0),
-            quarantined: count("quarantined").unwrap_or(0),
-        })
-    }
 }
 
 tagged!(Maintenance {

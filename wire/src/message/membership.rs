@@ -93,16 +93,6 @@ pub const RESP_SENTINEL_TAG: &str = "resp_sentinel";
 /// The tag that holds the `HOST:PORT` at which clients reach a daemon's Redis port, if that is not its address.
 pub const RESP_ANNOUNCE_TAG: &str = "resp_announce";
 
-/// The status counter that is present for the node that Sentinel ports name as the primary.
-pub fn primary_counter(node: NodeId) -> String {
-    format!("{RESP_SENTINEL_TAG}.{node}.primary")
-}
-
-/// The status counter that holds the port of the address in one of a node's tags.
-pub fn port_counter(tag: &str, node: NodeId) -> String {
-    format!("{tag}.{node}.port")
-}
-
 impl Meta {
     /// The value of a tag.
     pub fn tag(&self, tag: &str) -> Option<&str> {

@@ -80,25 +80,6 @@ pub struct Footprint {
 
 record!(Footprint { resident: Amount, ceiling: Amount, is_near_ceiling: Flag });
 
-impl Footprint {
-    /// Entries for [`Status::counters`].
-    pub fn to_counters(self, node: NodeId) -> impl Iterator<Item = (String, u64)> {
-        let values = [self.resident, self.ceiling, self.is_near_ceiling.into()];
-        Self::counter_names(node).into_iter().zip(values).filter(|(_, value)| *value > 0)
-    }
-
-    /// The footprint of `node`, if the status includes it.
-    pub fn from_status(status: &Status, node: NodeId) -> Option<Self> {
-        let [resident, ceiling, near] =
-            Self::counter_names(node).map(|wanted| status.counters.iter().find(|(name, _)| *name == wanted));
-        Some(Self { resident: resident?.1, ceiling: ceiling?.1, is_near_ceiling: near.is_some() })
-    }
-
-    fn counter_names(node: NodeId) -> [String; 3] {
-        ["resident_bytes", "ceiling_bytes", "near_ceiling"].map(|field| format!("usage.{node}.{field}"))
-    }
-}
-
 /// The bytes of disk for each byte of data: its checkpoint, the next checkpoint, and the log.
 pub const DISK_FACTOR: u64 = 3;
 /// The disk space that a node needs without any data, mostly for the segments of its log.

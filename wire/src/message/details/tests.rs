@@ -2,10 +2,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::codec::{decode_whole, encode_whole};
-use crate::ids::{Epoch, HistoryId};
 use crate::level::Level;
-use crate::message::admin::{COUNTERS_LIMIT, NodeStatus};
-use crate::message::directory::Standing;
 use crate::message::maintenance::DiskState;
 
 fn node(number: usize) -> NodeId {
@@ -33,54 +30,10 @@ fn details(count: usize) -> Details {
     Details { nodes, sentinel_primary: Some(node(1)), ..Details::default() }
 }
 
-/// What an earlier release's client learns from node 2.
-fn through_counters(details: &Details) -> Details {
-    let row = |node: &NodeId| NodeStatus {
-        node: Some(*node),
-        name: String::new(),
-        addr: ([127, 0, 0, 1], 7400).into(),
-        up: true,
-        standing: None,
-        state: None,
-        member: None,
-        reported: true,
-        zone: String::new(),
-        host: String::new(),
-        rtt_us: 0,
-        loss_ppm: 0,
-    };
-    Details::from_counters(&Status {
-        node: node(2),
-        name: String::new(),
-        version: String::new(),
-        standing: Standing::Member,
-        waits_for: String::new(),
-        cluster: None,
-        history: HistoryId(0),
-        epoch: Epoch(1),
-        degree: 3,
-        coordinator: None,
-        founders: Vec::new(),
-        nodes: details.nodes.keys().map(row).collect(),
-        groups: Vec::new(),
-        counters: details.to_counters(node(2)).into_iter().take(COUNTERS_LIMIT).collect(),
-    })
-}
-
 #[test]
-fn the_counters_of_a_small_cluster_say_the_same() {
-    assert_eq!(through_counters(&details(3)), details(3));
-}
-
-#[test]
-fn details_cover_the_largest_cluster_and_its_counters_the_nodes_that_matter() {
+fn details_cover_the_largest_cluster() {
     let all = details(NODES_LIMIT);
-    assert_eq!(decode_whole(&encode_whole(&all), "details").as_ref(), Ok(&all));
-    let cut = through_counters(&all);
-    for number in [2, NODES_LIMIT] {
-        let [known, whole] = [&cut, &all].map(|it| &it.nodes[&node(number)]);
-        assert_eq!((known.condition, known.memory), (whole.condition, whole.memory));
-    }
+    assert_eq!(decode_whole(&encode_whole(&all), "details"), Ok(all));
 }
 
 #[test]

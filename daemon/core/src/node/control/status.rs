@@ -212,7 +212,11 @@ impl StatusCollector {
         for node in cluster.misaddressed(cx.now) {
             details.nodes.entry(node).or_default().is_misaddressed = true;
         }
-        status.counters.extend(details.to_counters(status.node));
+        // `restore` reads the memory limit here. This node comes first, since the list is cut.
+        let mut usages =
+            Vec::from_iter(details.nodes.iter().filter_map(|(node, it)| Some((*node, it.memory?))));
+        usages.sort_by_key(|(node, _)| *node != status.node);
+        status.counters.extend(usages.into_iter().flat_map(|(node, usage)| usage.to_counters(node)));
         self.replies.push_back(StatusReply { status, details, requests });
     }
 
@@ -267,7 +271,8 @@ pub(super) fn without_reports(
 ) -> (Status, Details) {
     let mut status = assemble(now, transport, worker, cluster, &Reports::new());
     status.counters.extend(min_replicas_counter(cluster));
-    let mut details = Details::from_counters(&status);
+    let known = status.nodes.iter().filter_map(|row| Some((row.node?, NodeDetails::default())));
+    let mut details = Details { nodes: known.collect(), ..Details::default() };
     for node in status.nodes.iter().filter(|row| row.up).filter_map(|row| row.node) {
         let about = details.nodes.entry(node).or_default();
         about.findings = cluster.checkups().findings_of(now, node).collect();
