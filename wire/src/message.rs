@@ -53,25 +53,6 @@
 //!                                      Command: Write, session 5.200, seq 70, ack_below 6, Put "key" = "v"
 //! ```
 //!
-//! # What a receiver must support
-//!
-//! A sender uses these messages only if both ends of the link advertise the feature, or if the feature level allows them:
-//!
-//! | Messages | Requirement |
-//! |---|---|
-//! | Batches between a client and a daemon | Link feature `0x01` |
-//! | `MapDelta` | Link feature `0x04` |
-//! | Batches between peers | Link feature `0x08` |
-//! | `CheckLeader`, `LeaderConfirmed` | Link feature `0x10` |
-//! | `Footprint` | Link feature `0x20` |
-//! | `VotedForward`, `TakesVotes` | Link feature `0x80` |
-//! | `Probe`, `Checkup` | Link feature `0x100` |
-//! | `Shared` | Link feature `0x200` |
-//! | `Mandate`, `Action`, `Details`, `ReadActions`, `DeletesPrefix` | Link feature `0x400` |
-//! | `Gateway`, `Inspect`, `RedisLoad` | The receiver supports level 5 |
-//! | `Caches`, `CacheUsage` | The cluster is at level 7 |
-//! | `Recency` | The cluster is at level 8 |
-//!
 //! # Batches
 //!
 //! A batch has up to 16 KiB, and consists of a zero byte followed by one or more messages. A client may batch only requests.

@@ -407,7 +407,7 @@ impl Connection {
         self.driver().inspection()
     }
 
-    /// Like [`submit`](Self::submit), for a [`data::Request`] such as a transaction or query. Requires feature level 3.
+    /// Like [`submit`](Self::submit), for a [`data::Request`] such as a transaction or query.
     ///
     /// # Errors
     /// As [`submit`](Self::submit).

@@ -1,8 +1,7 @@
 //! Requests for clients that read keys, compute, and then commit on condition that the keys are unchanged
 //! (docs/internals/partitions.md#turns).
 //!
-//! None of this enters the log, so it needs only the feature level of transactions. A leader of version 0.1.0 refuses
-//! it as `Malformed`.
+//! None of this enters the log.
 
 use bytes::Bytes;
 

@@ -39,7 +39,6 @@ const STRAGGLER_WAIT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 struct Requested {
     division: Division,
-    since: Instant,
     renewed: Instant,
     /// When this replica completed its preparation.
     prepared_at: Option<Instant>,
@@ -68,13 +67,7 @@ impl Splitter {
     pub(super) fn request(&mut self, now: Instant, division: Option<Division>) {
         self.requested.take_if(|requested| Some(requested.division) != division);
         if let Some(division) = division {
-            let new = Requested {
-                division,
-                since: now,
-                renewed: now,
-                prepared_at: None,
-                followers: SortedMap::new(),
-            };
+            let new = Requested { division, renewed: now, prepared_at: None, followers: SortedMap::new() };
             self.requested.get_or_insert_with(|| Box::new(new)).renewed = now;
         }
         if division.is_some() || self.next_step.is_some() {

@@ -8,7 +8,6 @@ use haystack_core::node::Node;
 use haystack_core::storage;
 use haystack_memory::Budget;
 use haystack_resp::{Gateway, Pool};
-use haystack_wire::link::Features;
 use haystack_wire::rng::Rng;
 
 use super::Cluster;
@@ -40,10 +39,6 @@ pub(super) fn start_process(sim: &mut Cluster, host: usize) -> Check {
         let mut config = daemon_config(&sim.world, host);
         let later = sim.world.dice.chance(sim.world.scenario.later);
         config.links.versions.max += u8::from(later);
-        if sim.world.scenario.later > 0 && !later {
-            // In a mixed-version cluster, the older release has no optional link features.
-            config.links.features = Features::NONE;
-        }
         let converts = sim.world.dice.chance(sim.world.scenario.storage().conversion);
         sim.world.disks[host].is_durable |= converts;
         let mut node = if sim.world.disks[host].is_durable {

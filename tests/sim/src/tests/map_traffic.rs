@@ -1,8 +1,8 @@
 //! The traffic that spreads the partition map during a repair.
 
 use haystack_core::mutation::Mutations;
+use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::GroupId;
-use haystack_wire::link::Features;
 use haystack_wire::message::directory::NodeState;
 
 use crate::check::{Check, Violation, ensure};
@@ -18,20 +18,17 @@ const TIMEOUT: u64 = 600 * SECONDS;
 #[test]
 #[ignore = "tests/run simulations"]
 fn map_deltas_need_less_than_half_the_traffic_of_full_maps() {
-    let deltas = repair_traffic(true).unwrap();
-    let whole = repair_traffic(false).unwrap();
+    let (deltas, whole) = repair_traffic().unwrap();
     assert!(deltas > 0 && deltas * 2 < whole, "{deltas} and {whole} bytes");
 }
 
-/// The bytes of maps and deltas that the survivors send while they replace a dead node.
-fn repair_traffic(has_deltas: bool) -> Result<u64, Violation> {
+/// The bytes of maps and deltas that the survivors send while they replace a dead node, and the bytes of one full map
+/// for each new epoch and each survivor outside the directory.
+fn repair_traffic() -> Result<(u64, u64), Violation> {
     let mut scenario = calm(NODES, PARTITIONS, false);
     scenario.load.clients = 0;
     scenario.later = 0;
     scenario.early_wakeups = 0;
-    if !has_deltas {
-        scenario.links.features = Features::PEER_BATCHES;
-    }
     let mut sim = Cluster::new(1, scenario, Mutations::none());
     settle(&mut sim, NODES)?;
 
@@ -40,8 +37,11 @@ fn repair_traffic(has_deltas: bool) -> Result<u64, Violation> {
     sim.world.kill(victim);
     let sent = |sim: &Cluster| sim.world.nodes().map(|(_, node)| node.stats().map_bytes_sent).sum::<u64>();
     let before = sent(&sim);
+    let first_epoch = sim.world.record.references.map().unwrap().epoch;
     settle(&mut sim, NODES - 1)?;
-    Ok(sent(&sim) - before)
+    let map = sim.world.record.references.map().unwrap();
+    let receivers = NODES - 1 - map.directory.replicas.len();
+    Ok((sent(&sim) - before, (map.epoch.0 - first_epoch.0) * (receivers * map.encoded_len()) as u64))
 }
 
 /// Waits until the cluster has been stable for three seconds: exactly `live` nodes are up, the replicas are spread over

@@ -155,16 +155,14 @@ fn drain(watcher: &mut Watcher) -> impl Iterator<Item = Event> {
 }
 
 #[test]
-fn an_empty_value_is_read_again_with_its_type_unless_the_leader_is_old() {
+fn an_empty_value_is_read_again_with_its_type() {
     let event = Event { key: "k".into(), version: version(5), kind: EventKind::Put(Bytes::new()) };
     let events = vec![event.clone()];
     let typed =
         Response::TypedChanges { next: LogIndex(6), events: events.clone(), types: vec![Some(Type::Set)] };
-    for (outcome, kind) in [
-        (Ok(Answer::Response(typed)), Some(Type::Set)),
-        (changes(6, events.clone()), None),
-        (Err(Error::Refused(Refusal::Malformed)), None),
-    ] {
+    for (outcome, kind) in
+        [(Ok(Answer::Response(typed)), Some(Type::Set)), (changes(6, events.clone()), None)]
+    {
         let map = map(1);
         let mut watcher = Watcher::new(Pattern::Key("k".into())).with_types();
         answer(&mut watcher, &map, &[], 5);

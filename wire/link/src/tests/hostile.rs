@@ -41,7 +41,13 @@ impl Stranger {
             receiver: None,
         };
         let random = Some(self.random);
-        let parameters = Parameters { versions: Some(versions), random, cookie, ..Parameters::default() };
+        let parameters = Parameters {
+            versions: Some(versions),
+            features: Some(FEATURES),
+            random,
+            cookie,
+            ..Parameters::default()
+        };
         let mut out = Vec::new();
         self.sealer.seal(&mut out, &envelope, &parameters).unwrap();
         out

@@ -289,16 +289,6 @@ fn silent_initial_member_is_reported_missing_until_it_responds() {
 }
 
 #[test]
-fn bootstrap_for_a_restore_waits_for_a_member_whose_release_sends_no_mandate() {
-    let mut sim = BootstrapSim::new(2, 2);
-    (0..2).for_each(|at| sim.start(at));
-    sim.hosts[0].process.as_mut().unwrap().config.mandate = Mandate::Restore;
-    (0..500).for_each(|_| sim.turn());
-    let waits = sim.standings();
-    assert!(sim.founded.is_empty() && waits[0].contains("the release at 10.0.0.2:7400"), "{waits:?}");
-}
-
-#[test]
 fn bootstrap_waits_for_a_missing_member_and_names_it() {
     let mut sim = BootstrapSim::new(2, 3);
     (0..2).for_each(|at| sim.start(at));
