@@ -1,5 +1,5 @@
 //! Checks the contents of the state directories in `daemon/core/tests/golden`. Every later release must open them, so
-//! never regenerate one; a new format gets a new directory.
+//! never regenerate one; a new format gets a new directory. The `README.md` there describes those that this file omits.
 //!
 //! `format-1`, which the storage targets mutate, is the disk of one of three nodes. The cluster had two partitions and
 //! wrote `key-0` to `key-39`. The node was killed twice; then the changes in [`expected`] were made, and partition 1 was
