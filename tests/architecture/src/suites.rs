@@ -53,7 +53,8 @@ fn runs_ignored(name: &str, suite: &Value, package: &str) -> bool {
         let words: Vec<&str> = line.split_whitespace().collect();
         let has = |pair: [&str; 2]| words.windows(2).any(|window| window == pair);
         let covers_package = words.contains(&"--workspace") || has(["-p", package]);
-        has(["tests/scripts/ignored", name]) && covers_package || has(["tests/scripts/upgrade", name])
+        let is_upgrade = name == "upgrade" && words.contains(&"tests/scripts/upgrade");
+        has(["tests/scripts/ignored", name]) && covers_package || is_upgrade
     })
 }
 

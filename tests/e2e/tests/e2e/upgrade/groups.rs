@@ -1,13 +1,13 @@
-//! The data of feature levels 5 and 6: consumer groups, long values, expiry dates and patches.
+//! Test data beyond the plain types: consumer groups, long values, expiry dates and patches.
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::collections::run;
+use super::previous::run;
 use crate::redis_port::raw::Raw;
 
 /// The keys, whose tag puts them in the upper half of the slots.
 pub(super) const KEYS: [&str; 4] = ["{a}jobs", "{a}long", "{a}dated", "{a}dated-hash"];
-/// More than the 1.5 MiB that earlier releases can read.
+/// More than the 1.5 MiB that a value may have without a large commit.
 const LONG_LEN: usize = 1_600_000;
 /// In the year 2100, and not a whole second.
 const DATE_MS: u64 = 4_102_444_800_123;

@@ -1,16 +1,16 @@
-//! The files that `haystackctl init --redis` of the fourth and later releases writes, and their golden bundle and backups.
+//! The files that `haystackctl init --redis` of the previous release writes, and the golden bundle and backups.
 
 mod shared;
 
 use std::fs;
-use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use flate2::read::GzDecoder;
-use haystack_e2e::ports;
+use haystack_e2e::{Cluster, binary, feed, poll, ports, text};
 use redis::{Client, RedisResult, TlsCertificates};
 
-use super::durable::{NODES, read_backup};
-use super::*;
+use super::deployment::unpack;
+use super::{Ctl, NODES, PREVIOUS, query};
 
 const PASSWORD: &str = "correct-horse";
 
@@ -68,10 +68,6 @@ impl Host {
     }
 }
 
-fn query<T: redis::FromRedisValue>(redis: &mut redis::Connection, command: &str) -> RedisResult<T> {
-    redis::Cmd::new().arg(command.split(' ').collect::<Vec<_>>()).query(redis)
-}
-
 /// Prepares `count` daemons with the cluster key in `dir`.
 fn cluster(haystackd: PathBuf, count: usize, dir: &Path, flags: &[&str]) -> Cluster {
     let key = fs::read_to_string(dir.join("cluster.key")).unwrap();
@@ -85,11 +81,13 @@ fn labels(cluster: &Cluster, name: &str) -> Vec<String> {
     names.filter(|name| name.starts_with("label-")).collect()
 }
 
-fn check_files_through_upgrade_and_rollback(from: &Release) {
+#[test]
+#[ignore = "tests/run upgrade"]
+fn keys_users_certificates_and_labels_survive_an_upgrade_and_a_rollback() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
-    let old_ctl = &from.binary("haystackctl");
-    let old = &from.binary("haystackd");
+    let old_ctl = &PREVIOUS.binary("haystackctl");
+    let old = &PREVIOUS.binary("haystackd");
     let new_ctl = &binary("haystackctl");
     let new = &binary("haystackd");
     write_files(old_ctl, dir, "init --redis --dir n1 --password-file - 127.0.0.1");
@@ -135,25 +133,7 @@ fn check_files_through_upgrade_and_rollback(from: &Release) {
     assert_eq!(cluster.ask(&["status"])["cluster"], id);
 }
 
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn keys_users_certificates_and_labels_of_the_fourth_release_survive_an_upgrade_and_a_rollback() {
-    check_files_through_upgrade_and_rollback(&FOURTH);
-}
-
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn keys_users_certificates_and_labels_of_the_fifth_release_survive_an_upgrade_and_a_rollback() {
-    check_files_through_upgrade_and_rollback(&FIFTH);
-}
-
-#[test]
-#[ignore = "tests/run upgrade"]
-fn keys_users_certificates_and_labels_of_the_sixth_release_survive_an_upgrade_and_a_rollback() {
-    check_files_through_upgrade_and_rollback(&SIXTH);
-}
-
-/// The fourth release wrote these files, so never regenerate them. The keys in the bundle protect nothing.
+/// 0.3.0 wrote these files, so never regenerate them. The keys in the bundle protect nothing.
 #[test]
 fn the_golden_bundle_installs_and_the_golden_backups_restore() {
     const TOKEN: &str = "hsr_cqfvdloOL-6zpv_esJfkCxEE1aInzRe3pL-lonkK1Pw";
@@ -168,7 +148,7 @@ fn the_golden_bundle_installs_and_the_golden_backups_restore() {
 
     let ctl = Ctl::new(binary("haystackctl"), &cluster);
     let redis = &mut host.login();
-    read_backup(&ctl, "restore -", include_bytes!("../../../../fuzz/seeds/backup/format-1-groups"));
+    ctl.read("restore -", include_bytes!("../../../../fuzz/seeds/backup/format-1-groups"));
     let pending: Vec<(String, String, u64, u64)> = query(redis, "XPENDING jobs workers - + 10").unwrap();
     let pending: Vec<_> =
         pending.iter().map(|(id, consumer, _, count)| (&**id, &**consumer, *count)).collect();
@@ -181,10 +161,7 @@ fn the_golden_bundle_installs_and_the_golden_backups_restore() {
     assert_eq!(query(redis, "GET dated"), Ok("v".to_owned()));
     assert!(query::<i64>(redis, "PTTL dated").unwrap() > 0);
 
-    let mut long = Vec::new();
-    GzDecoder::new(&include_bytes!("../../../golden/backup-long-value.gz")[..])
-        .read_to_end(&mut long)
-        .unwrap();
-    read_backup(&ctl, "restore --prefix long -", &long);
+    let long = unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/backup-long-value.gz"));
+    ctl.read("restore --prefix long -", &long);
     assert!(ctl.ok("get long") == "0123456789".repeat(420_000));
 }

@@ -2,28 +2,9 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Output;
-
-use haystack_wire::level::Feature;
+use std::thread;
 
 use super::*;
-
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn a_cluster_of_the_fourth_release_keeps_its_files_and_is_then_run_from_one_place() {
-    check_shared_configuration(&FOURTH);
-}
-
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn a_cluster_of_the_fifth_release_keeps_its_files_and_is_then_run_from_one_place() {
-    check_shared_configuration(&FIFTH);
-}
-
-#[test]
-#[ignore = "tests/run upgrade"]
-fn a_cluster_of_the_sixth_release_keeps_its_files_and_is_then_run_from_one_place() {
-    check_shared_configuration(&SIXTH);
-}
 
 /// 0.4.0 and 0.5.0 wrote these directories, so never regenerate them. Their keys protect nothing.
 #[test]
@@ -41,7 +22,7 @@ fn the_golden_backup_directories_set_up_new_clusters() {
 
 /// The released 0.5.0 wrote this directory and this dump, so never regenerate them. Its host had a `bootstrap.conf`.
 #[test]
-fn the_golden_backup_of_the_sixth_release_restores_every_type_and_founds_no_empty_cluster() {
+fn the_golden_backup_of_0_5_0_restores_every_type_and_founds_no_empty_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/backup-0.5.0");
     let successor = check_successor(dir.path(), &backup, &backup.join("config/ca.crt"));
@@ -76,11 +57,13 @@ fn check_successor(dir: &Path, backup: &Path, ca: &Path) -> Cluster {
     successor
 }
 
-fn check_shared_configuration(from: &Release) {
+#[test]
+#[ignore = "tests/run upgrade"]
+fn a_cluster_of_the_previous_release_keeps_its_files_and_is_then_run_from_one_place() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
-    let old_ctl = &from.binary("haystackctl");
-    let old = &from.binary("haystackd");
+    let old_ctl = &PREVIOUS.binary("haystackctl");
+    let old = &PREVIOUS.binary("haystackd");
     write_files(old_ctl, dir, "init --redis --dir n1 --password-file - 127.0.0.1");
     let token = write_files(old, dir, "user add reader --file n1/users --rights read --prefix public/");
     write_files(old_ctl, dir, "bundle --dir n1");
@@ -109,29 +92,20 @@ fn check_shared_configuration(from: &Release) {
     };
     assert_eq!(query(&mut hosts[0].login(), "SET kept value"), Ok(()));
 
-    let has_schedule = from.level.has(Feature::SharedConfig);
-    if has_schedule {
-        let old = |line| {
-            write_files(
-                old_ctl,
-                dir,
-                &format!("{line} --connect {addresses} --key-file n1/cluster.key --timeout 60"),
-            )
-        };
-        fs::write(dir.join("n1/backup.conf"), format!("every = \"30d\"\ndir = {:?}", dir.join("backups")))
-            .unwrap();
-        old("user add earlier");
-        old("backup --scheduled n1/backup.conf");
-    }
+    let run_old = |line| {
+        write_files(
+            old_ctl,
+            dir,
+            &format!("{line} --connect {addresses} --key-file n1/cluster.key --timeout 60"),
+        )
+    };
+    fs::write(dir.join("n1/backup.conf"), format!("every = \"30d\"\ndir = {:?}", dir.join("backups")))
+        .unwrap();
+    run_old("user add earlier");
+    run_old("backup --scheduled n1/backup.conf");
 
     cluster.use_haystackd(binary("haystackd"));
     for (name, host) in NODES.iter().zip(&hosts) {
-        if !from.level.has(Feature::SharedConfig) {
-            refuses("n1/cluster.key", "user add web", "upgrade finalize");
-        }
-        if !from.level.has(Feature::Caches) {
-            refuses("n1/cluster.key", "cache add --db 1", "needs feature level 7");
-        }
         ctl("rolling-check --wait --timeout 120");
         cluster.stop(name);
         cluster.start(name);
@@ -140,20 +114,15 @@ fn check_shared_configuration(from: &Release) {
     ctl("rolling-check --wait --timeout 120");
     ctl("upgrade finalize");
 
-    if has_schedule {
-        let backups =
-            || cluster.poll_json(&["status"], |status| status["backup"].is_object())["backup"].clone();
-        assert!(
-            backups()["age_s"].is_u64() && backups()["scheduled"] == true && backups()["overdue"] == false
-        );
-        ctl("backup --scheduled n1/backup.conf --timeout 60");
-        poll("the schedule", || (backups()["every_s"] == 30 * 86_400).then_some(()));
-        assert_eq!(backups()["overdue"], false);
-        ctl("user remove earlier");
-        ctl("user reset earlier --yes");
-        let earliest = fs::read_dir(dir.join("backups")).unwrap().map(|entry| entry.unwrap().path()).min();
-        check_successor(dir, &earliest.unwrap(), &dir.join("n1/ca.crt"));
-    }
+    let backups = || cluster.poll_json(&["status"], |status| status["backup"].is_object())["backup"].clone();
+    assert!(backups()["age_s"].is_u64() && backups()["scheduled"] == true && backups()["overdue"] == false);
+    ctl("backup --scheduled n1/backup.conf --timeout 60");
+    poll("the schedule", || (backups()["every_s"] == 30 * 86_400).then_some(()));
+    assert_eq!(backups()["overdue"], false);
+    ctl("user remove earlier");
+    ctl("user reset earlier --yes");
+    let earliest = fs::read_dir(dir.join("backups")).unwrap().map(|entry| entry.unwrap().path()).min();
+    check_successor(dir, &earliest.unwrap(), &dir.join("n1/ca.crt"));
 
     // Concurrent changes all take effect.
     let changes = [
@@ -214,7 +183,7 @@ fn check_shared_configuration(from: &Release) {
     // An edit of a file has no effect on a user that the cluster sets, and status says so.
     write_files(&binary("haystackd"), dir, "user passwd default --file n2/users");
     let config = fs::read_to_string(dir.join("n2/haystackd.toml")).unwrap();
-    // The "auto" that later releases write never means five.
+    // The default, "auto", never means five.
     fs::write(dir.join("n2/haystackd.toml"), config + "resp_threads = 5\n").unwrap();
     cluster.signal("n2", "HUP");
     until_status("ignores what its files say about 1 user");

@@ -1,14 +1,17 @@
-//! Compatibility with the third release, which has collections, databases and redelivery, and with the later ones,
-//! which add the data of [`groups`].
+//! A rolling upgrade from the previous release and its rollback, with every kind of data, and the files that either
+//! release writes for the other.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
 
-use haystack_e2e::ports;
-use haystack_wire::level::{Feature, Level};
+use haystack_e2e::load::PERIOD;
+use haystack_e2e::{Cluster, binary, is_whole, poll, ports};
 
-use super::durable::{HOUR_MS, NODES, backup, check_operations, read_backup, token};
-use super::*;
+use super::{Ctl, DURABLE, HOUR_MS, NODES, PREVIOUS, groups, under_load};
 use crate::redis_port::raw::{self, Raw};
 
 const DATABASES: [u8; 2] = [0, 15];
@@ -33,7 +36,7 @@ fn add_port(cluster: &mut Cluster, name: &str) -> SocketAddr {
     port.parse().unwrap()
 }
 
-/// Waits until the daemon serves. Before that, 0.2.0 answers `TRYAGAIN`, and later releases close the connection.
+/// Waits until the daemon serves. Before that, it closes the connection.
 fn connect(port: SocketAddr) -> Raw {
     poll("the Redis port to serve", || {
         let mut redis = raw::open(port);
@@ -60,15 +63,11 @@ pub(super) fn run(redis: &mut Raw, command: &str) -> String {
     reply
 }
 
-/// Adds an element to a permanent and an expiring key of each type, in each database. Also extends the other data
-/// that the release supports.
-fn extend(from: &Release, redis: &mut Raw, element: usize) {
-    if from.level.has(Feature::ConsumerGroups) {
-        groups::extend(redis, element);
-    }
-    if from.level.has(Feature::Patches) {
-        groups::patch(redis, element);
-    }
+/// Adds an element to a permanent and an expiring key of each type, in each database. Also extends the data of
+/// [`groups`].
+fn extend(redis: &mut Raw, element: usize) {
+    groups::extend(redis, element);
+    groups::patch(redis, element);
     for db in DATABASES {
         run(redis, &format!("SELECT {db}"));
         for (name, add, _) in TYPES {
@@ -81,9 +80,8 @@ fn extend(from: &Release, redis: &mut Raw, element: usize) {
 }
 
 /// Reads the keys of [`extend`] without `haystackctl`, and checks their types and times to live.
-fn contents(from: &Release, redis: &mut Raw) -> Vec<String> {
-    let mut values =
-        if from.level.has(Feature::ConsumerGroups) { groups::contents(redis) } else { Vec::new() };
+fn contents(redis: &mut Raw) -> Vec<String> {
+    let mut values = groups::contents(redis);
     for db in DATABASES {
         run(redis, &format!("SELECT {db}"));
         for (name, _, read) in TYPES {
@@ -123,47 +121,54 @@ fn await_redelivery(port: SocketAddr, queue: &str) {
     });
 }
 
-fn check_each_haystackctl(from: &Release) {
-    for (haystackd, haystackctl) in
-        [(binary("haystackd"), from.binary("haystackctl")), (from.binary("haystackd"), binary("haystackctl"))]
-    {
-        let (_cluster, ctl) = check_commands(haystackd, haystackctl, from.flags);
-        check_operations(&ctl);
+/// Writes new keys until the sender of `stop` is dropped, and returns the acknowledged records.
+fn write_until(ctl: &Ctl, stop: &Receiver<()>) -> BTreeSet<String> {
+    let mut records = BTreeSet::new();
+    loop {
+        records.extend(ctl.load(&records.len().to_string(), 20));
+        if stop.recv_timeout(PERIOD) == Err(RecvTimeoutError::Disconnected) {
+            return records;
+        }
     }
 }
 
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn each_haystackctl_works_with_the_daemons_of_the_other_release() {
-    check_each_haystackctl(&THIRD);
-}
+/// Bootstraps the previous release, and calls `upgrade` with the old and the new `haystackctl` while clients write. Then checks
+/// that no key was lost.
+fn upgrade_under_load(upgrade: impl FnOnce(&mut Cluster, &Ctl, &Ctl)) -> Cluster {
+    let mut cluster = Cluster::bootstrap_keyed(PREVIOUS.binary("haystackd"), 3, DURABLE);
+    let old = &Ctl::new(PREVIOUS.binary("haystackctl"), &cluster);
+    let new = &Ctl::new(binary("haystackctl"), &cluster);
+    let mut records = old.load("initial", 10_000);
+    let versioned = old.json("get data-initial-0");
 
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn each_haystackctl_works_across_this_and_the_fourth_release() {
-    check_each_haystackctl(&FOURTH);
-}
+    cluster.use_haystackd(binary("haystackd"));
+    under_load(&cluster.client(), || {
+        thread::scope(|scope| {
+            let (stop, stopped) = mpsc::channel();
+            let writer = scope.spawn(move || write_until(old, &stopped));
+            upgrade(&mut cluster, old, new);
+            drop(stop);
+            records.extend(writer.join().unwrap());
+        });
+    });
 
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn each_haystackctl_works_across_this_and_the_fifth_release() {
-    check_each_haystackctl(&FIFTH);
+    cluster.poll_json(&["status"], is_whole);
+    old.assert_data(&records);
+    new.assert_data(&records);
+    assert_eq!(old.json("get data-initial-0"), versioned);
+    cluster
 }
 
 #[test]
 #[ignore = "tests/run upgrade"]
-fn each_haystackctl_works_across_this_and_the_sixth_release() {
-    check_each_haystackctl(&SIXTH);
-}
-
-fn check_rolling_upgrade_and_rollback(from: &Release) {
-    let cluster = upgrade_under_load(from, |cluster, old, new| {
+fn a_rolling_upgrade_and_rollback_under_load_keep_all_data() {
+    let cluster = upgrade_under_load(|cluster, old, new| {
         // A node that is never restarted gets the same writes, and gives the expected contents. It is not under
         // test, and runs in memory because a disk stall would fail the writes of a single node.
-        let (_reference, port) = single_node_with(from.binary("haystackd"), "--durable=false");
+        let (_reference, port) = single_node_with(PREVIOUS.binary("haystackd"), "--durable=false");
         let mut reference = connect(port);
         let ports = NODES.map(|name| add_port(cluster, name));
-        let before = &from.binary("haystackd");
+        let before = &PREVIOUS.binary("haystackd");
         let after = &binary("haystackd");
         // The first step only opens a Redis port on the old release.
         let steps = [(2, before), (0, after), (1, after), (2, after), (0, before), (1, before), (2, before)];
@@ -181,15 +186,13 @@ fn check_rolling_upgrade_and_rollback(from: &Release) {
             cluster.start(NODES[node]);
             let mut redis = connect(ports[node]);
             [old, new][step % 2].ok("rolling-check --wait");
-            extend(from, &mut redis, step);
-            extend(from, &mut reference, step);
-            assert_eq!(contents(from, &mut connect(ports[2])), contents(from, &mut reference), "step {step}");
-            if from.level.has(Feature::ConsumerGroups) {
-                groups::check_dates(&mut connect(ports[2]), 0);
-            }
+            extend(&mut redis, step);
+            extend(&mut reference, step);
+            assert_eq!(contents(&mut connect(ports[2])), contents(&mut reference), "step {step}");
+            groups::check_dates(&mut connect(ports[2]), 0);
         }
         ["queue-4", "queue-7"].iter().for_each(|queue| await_redelivery(ports[0], queue));
-        assert_eq!(cluster.ask(&["status"])["feature_level"]["current"], from.level.number());
+        assert_eq!(cluster.ask(&["status"])["feature_level"]["current"], PREVIOUS.level.number());
     });
     // Peers would rebuild a replica that is unreadable or has diverged, with no visible data loss.
     for log in NODES.map(|name| cluster.log(name)) {
@@ -197,35 +200,11 @@ fn check_rolling_upgrade_and_rollback(from: &Release) {
     }
 }
 
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn a_rolling_upgrade_and_rollback_under_load_keep_collections_and_claims() {
-    check_rolling_upgrade_and_rollback(&THIRD);
-}
-
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn a_rolling_upgrade_and_rollback_under_load_keep_all_data_of_the_fourth_release() {
-    check_rolling_upgrade_and_rollback(&FOURTH);
-}
-
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn a_rolling_upgrade_and_rollback_under_load_keep_all_data_of_the_fifth_release() {
-    check_rolling_upgrade_and_rollback(&FIFTH);
-}
-
-#[test]
-#[ignore = "tests/run upgrade"]
-fn a_rolling_upgrade_and_rollback_under_load_keep_all_data_of_the_sixth_release() {
-    check_rolling_upgrade_and_rollback(&SIXTH);
-}
-
 /// Writes data with the daemon of one release. The daemon of the other must read it whole from the state directory, and
 /// from the backups and dumps of either `haystackctl`.
-fn check_stored_data(from: &Release, writer: fn(&str) -> PathBuf, reader: fn(&str) -> PathBuf) {
+fn check_stored_data(writer: fn(&str) -> PathBuf, reader: fn(&str) -> PathBuf) {
     // A single node has no peer that could repair what it fails to read.
-    let (mut source, port) = single_node(from.binary("haystackd"));
+    let (mut source, port) = single_node(PREVIOUS.binary("haystackd"));
     // The old release bootstraps the cluster, so that both releases support its feature level.
     connect(port);
     source.stop("n1");
@@ -234,18 +213,18 @@ fn check_stored_data(from: &Release, writer: fn(&str) -> PathBuf, reader: fn(&st
     let ctl = Ctl::new(writer("haystackctl"), &source);
     let mut redis = connect(port);
     let mut records = ctl.load("early", 500);
-    extend(from, &mut redis, 1);
+    extend(&mut redis, 1);
     for start in (0..LARGE_LEN).step_by(PAGE_LEN) {
         let elements: Vec<_> = (start..start + PAGE_LEN).map(|number| format!("{number:01000}")).collect();
         run(&mut redis, &format!("RPUSH large {}", elements.join(" ")));
     }
     let _early = claim(port, "early");
-    let checkpoint = checkpoint(from, &source, &ctl);
+    let checkpoint = checkpoint(&source, &ctl);
     records.extend(ctl.load("late", 500));
-    extend(from, &mut redis, 2);
+    extend(&mut redis, 2);
     let _late = claim(port, "late");
-    let expected = contents(from, &mut redis);
-    let last_token = token(&ctl);
+    let expected = contents(&mut redis);
+    let last_token = ctl.token();
     let versioned = ctl.json("get data-early-0");
 
     let mut copies = Vec::new();
@@ -253,86 +232,42 @@ fn check_stored_data(from: &Release, writer: fn(&str) -> PathBuf, reader: fn(&st
         let saver = Ctl::new(saves("haystackctl"), &source);
         let dump = saver.ok("dump");
         assert!(dump.contains(r#""more":true"#), "no collection takes several parts");
-        for (line, file) in [("restore -", backup(&saver)), ("load -", dump.into_bytes())] {
+        for (line, file) in [("restore -", saver.backup()), ("load -", dump.into_bytes())] {
             copies.push((single_node(reader("haystackd")), loads("haystackctl"), line, file));
         }
     }
     source.kill("n1");
     source.use_haystackd(reader("haystackd"));
     source.start_all();
-    assert!(token(&ctl) > last_token && ctl.json("get data-early-0") == versioned);
+    assert!(ctl.token() > last_token && ctl.json("get data-early-0") == versioned);
     // A start deletes every checkpoint that it does not use.
     assert!(checkpoint.exists() && !source.log("n1").contains("quarantine"));
 
-    if from.level.has(Feature::ConsumerGroups) {
-        groups::check_dates(&mut connect(port), 0);
-    }
+    groups::check_dates(&mut connect(port), 0);
 
     let mut opened = vec![(source, port, "the state directory")];
     for ((cluster, port), haystackctl, line, file) in copies {
-        // A whole restore starts new histories, and the `haystackctl` of 0.3.0 fails if it begins a large commit before
-        // it has the map with them. A restore of a prefix keeps the histories.
-        let lines =
-            if line == "restore -" && from.line == FOURTH.line && haystackctl == from.binary("haystackctl") {
-                DATABASES.map(|db| format!("restore --prefix= --db={db} -")).to_vec()
-            } else {
-                vec![line.to_owned()]
-            };
         let ctl = Ctl::new(haystackctl, &cluster);
         ctl.ok("wait --ready");
-        for line in lines {
-            read_backup(&ctl, &line, &file);
-        }
+        ctl.read(line, &file);
         opened.push((cluster, port, line));
     }
     // All clusters run at once, so that their claims time out together.
     for (cluster, port, origin) in &opened {
-        assert!(contents(from, &mut connect(*port)) == expected, "{origin}");
-        if from.level.has(Feature::ConsumerGroups) {
-            // Backups and dumps hold the remaining time instead of the date.
-            groups::check_dates(&mut connect(*port), HOUR_MS / 2);
-        }
+        assert!(contents(&mut connect(*port)) == expected, "{origin}");
+        // Backups and dumps hold the remaining time instead of the date.
+        groups::check_dates(&mut connect(*port), HOUR_MS / 2);
         Ctl::new(reader("haystackctl"), cluster).assert_data(&records);
         ["early", "late"].iter().for_each(|queue| await_redelivery(*port, queue));
     }
 }
 
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn raising_the_level_keeps_the_data_and_ends_rollbacks() {
-    let (mut cluster, port) = single_node(THIRD.binary("haystackd"));
-    extend(&THIRD, &mut connect(port), 1);
-    let expected = contents(&THIRD, &mut connect(port));
-    cluster.use_haystackd(binary("haystackd"));
-    for previous in [THIRD.level, Level::LATEST] {
-        cluster.stop("n1");
-        cluster.start_all();
-        if previous == THIRD.level {
-            let refusal = connect(port).pipeline("XGROUP CREATE jobs g 0 MKSTREAM; EXISTS jobs");
-            assert!(refusal.contains("need feature level 5") && refusal.ends_with(":0"), "{refusal}");
-        }
-        let raised = Ctl::new(binary("haystackctl"), &cluster).json("upgrade finalize");
-        assert!(
-            raised["previous_level"] == previous.number() && raised["level"] == Level::LATEST.number(),
-            "{raised}"
-        );
-        assert_eq!(contents(&THIRD, &mut connect(port)), expected);
-    }
-    cluster.stop("n1");
-    cluster.use_haystackd(THIRD.binary("haystackd"));
-    cluster.start("n1");
-    let (status, said) = cluster.until_exit("n1");
-    assert!(status != Some(0) && said.contains("newer release"), "{status:?}: {said}");
-}
-
 /// Splits the only partition, which makes the daemon checkpoint the new half. Waits until that file holds every type and a
 /// claim, and returns its path.
-fn checkpoint(from: &Release, cluster: &Cluster, ctl: &Ctl) -> PathBuf {
+fn checkpoint(cluster: &Cluster, ctl: &Ctl) -> PathBuf {
     ctl.ok("split 1 --wait");
     let mut names = TYPES.map(|(name, ..)| name).to_vec();
-    if from.level.has(Feature::ConsumerGroups) {
-        names.extend(groups::KEYS);
-    }
+    names.extend(groups::KEYS);
     let is_complete = |path: &PathBuf| {
         let file = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
         names.iter().chain(&["large", "{haystack.claims."]).all(|name| file.contains(name))
@@ -345,57 +280,21 @@ fn checkpoint(from: &Release, cluster: &Cluster, ctl: &Ctl) -> PathBuf {
 }
 
 #[test]
-#[ignore = "tests/run old-upgrades"]
-fn old_state_directories_backups_and_dumps_open_whole() {
-    check_stored_data(&THIRD, |name| THIRD.binary(name), binary);
-}
-
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn new_state_directories_backups_and_dumps_open_whole_after_a_rollback() {
-    check_stored_data(&THIRD, binary, |name| THIRD.binary(name));
-}
-
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn state_directories_backups_and_dumps_of_the_fourth_release_open_whole() {
-    check_stored_data(&FOURTH, |name| FOURTH.binary(name), binary);
-}
-
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn state_directories_backups_and_dumps_of_the_fifth_release_open_whole() {
-    check_stored_data(&FIFTH, |name| FIFTH.binary(name), binary);
+#[ignore = "tests/run upgrade"]
+fn state_directories_backups_and_dumps_of_the_previous_release_open_whole() {
+    check_stored_data(|name| PREVIOUS.binary(name), binary);
 }
 
 #[test]
 #[ignore = "tests/run upgrade"]
-fn state_directories_backups_and_dumps_of_the_sixth_release_open_whole() {
-    check_stored_data(&SIXTH, |name| SIXTH.binary(name), binary);
-}
-
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn state_directories_backups_and_dumps_open_whole_after_a_rollback_to_the_fourth_release() {
-    check_stored_data(&FOURTH, binary, |name| FOURTH.binary(name));
-}
-
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn state_directories_backups_and_dumps_open_whole_after_a_rollback_to_the_fifth_release() {
-    check_stored_data(&FIFTH, binary, |name| FIFTH.binary(name));
+fn state_directories_backups_and_dumps_open_whole_after_a_rollback() {
+    check_stored_data(binary, |name| PREVIOUS.binary(name));
 }
 
 #[test]
 #[ignore = "tests/run upgrade"]
-fn state_directories_backups_and_dumps_open_whole_after_a_rollback_to_the_sixth_release() {
-    check_stored_data(&SIXTH, binary, |name| SIXTH.binary(name));
-}
-
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn a_wiped_initial_member_gives_up_its_second_cluster_for_one_of_the_old_release() {
-    let mut cluster = Cluster::bootstrap_keyed(THIRD.binary("haystackd"), 1, THIRD.flags);
+fn a_wiped_initial_member_gives_up_its_second_cluster_for_one_of_the_previous_release() {
+    let mut cluster = Cluster::bootstrap_keyed(PREVIOUS.binary("haystackd"), 1, DURABLE);
     NODES[1..].iter().for_each(|name| cluster.join(name));
     NODES[1..].iter().for_each(|name| {
         cluster.poll_json(&["where", "k"], |answer| answer.to_string().contains(name));
@@ -411,22 +310,4 @@ fn a_wiped_initial_member_gives_up_its_second_cluster_for_one_of_the_old_release
     cluster.order(&["wait", "--ready", "--connect", &founder, "--timeout", "60"]);
     NODES[1..].iter().for_each(|name| cluster.signal(name, "CONT"));
     cluster.poll_json(&["get", "k", "--connect", &founder], |answer| answer["value"] == "v");
-}
-
-#[test]
-#[ignore = "tests/run old-upgrades"]
-fn the_third_haystackctl_fails_at_consumer_groups_instead_of_omitting_them() {
-    let (cluster, port) = single_node(binary("haystackd"));
-    let dir = tempfile::tempdir().unwrap();
-    let mut redis = connect(port);
-    let file = dir.path().join("backup");
-    run(&mut redis, "XADD jobs 1-1 f v");
-    assert!(Ctl::new(THIRD.binary("haystackctl"), &cluster).ok("dump").contains("jobs"));
-    run(&mut redis, "XGROUP CREATE jobs g 0");
-    // It drops the replies that it cannot decode, and so waits until its timeout.
-    let old =
-        Ctl { program: THIRD.binary("haystackctl"), template: cluster.ctl_command(&["--timeout", "1"]) };
-    old.run("dump", "", 5);
-    old.run(&format!("backup {}", file.display()), "", 5);
-    assert!(!file.exists());
 }

@@ -1,0 +1,103 @@
+//! Programs that are older than the previous release are refused, and the side that knows why names the remedy.
+
+use haystack_e2e::{Cluster, binary, poll, text};
+
+use super::deployment::Deployment;
+use super::{Ctl, DURABLE, Release, V0_4, V0_5};
+
+/// Waits until a node has logged that the daemon at an address must be upgraded.
+fn await_remedy(cluster: &Cluster, name: &str, address: &str) {
+    let is_remedy =
+        |line: &str| ["refused", address, "upgrade", "restart"].iter().all(|part| line.contains(part));
+    poll(&format!("{name} to name {address}"), || cluster.log(name).lines().any(is_remedy).then_some(()));
+}
+
+/// Begins a rolling upgrade that skips the previous release, and then follows the remedy.
+fn check_skipping_a_release(from: &Release) {
+    let mut deployment = Deployment::of_release(from, 3, DURABLE);
+    deployment.restart("n1", binary("haystackd"));
+    await_remedy(&deployment.cluster, "n1", &deployment.cluster.address("n2"));
+    // The older nodes are a majority, and go on alone.
+    deployment.check("n2");
+    assert!(deployment.try_connect("n1").is_none());
+
+    for name in ["n2", "n3"] {
+        deployment.restart(name, binary("haystackd"));
+    }
+    deployment.check_all();
+    deployment.check_kept_files();
+}
+
+#[test]
+#[ignore = "tests/run upgrade"]
+fn a_node_refuses_peers_of_0_5_0_until_they_are_upgraded() {
+    check_skipping_a_release(&V0_5);
+}
+
+#[test]
+#[ignore = "tests/run upgrade"]
+fn a_node_refuses_peers_of_0_4_0_until_they_are_upgraded() {
+    check_skipping_a_release(&V0_4);
+}
+
+#[test]
+#[ignore = "tests/run upgrade"]
+fn older_daemons_join_only_once_they_are_upgraded() {
+    let mut cluster = Cluster::found(1, DURABLE);
+    for (name, release) in [("n2", V0_5), ("n3", V0_4)] {
+        cluster.use_haystackd(release.binary("haystackd"));
+        cluster.join(name);
+        await_remedy(&cluster, "n1", &cluster.address(name));
+    }
+    let n1 = cluster.address("n1");
+    let refusal = format!("n2 ({}) is refused", cluster.address("n2"));
+    cluster.poll_json(&["status", "--connect", &n1], |status| status.to_string().contains(&refusal));
+    let replicas = cluster.json_at("n1", &["partitions"]).to_string();
+    assert!(
+        replicas.contains("\"n1\"") && !replicas.contains("\"n2\"") && !replicas.contains("\"n3\""),
+        "{replicas}"
+    );
+
+    cluster.use_haystackd(binary("haystackd"));
+    for name in ["n2", "n3"] {
+        cluster.kill(name);
+        cluster.start(name);
+    }
+    cluster.poll_json(&["where", "key"], |answer| {
+        ["\"n2\"", "\"n3\""].iter().all(|name| answer.to_string().contains(name))
+    });
+}
+
+#[test]
+#[ignore = "tests/run upgrade"]
+fn an_older_client_is_refused_and_the_log_names_the_remedy() {
+    let cluster = Cluster::found(1, DURABLE);
+    // It cannot tell why it gets no connection, so it keeps trying until the test ends it.
+    let mut client = V0_4.ctl(&cluster).command("put key value").spawn().unwrap();
+    let warning = cluster.until_logged("n1", "incompatible release");
+    client.kill().unwrap();
+    assert!(!client.wait().unwrap().success());
+    assert!(warning.contains("127.0.0.1") && warning.contains("upgrade haystackctl"), "{warning}");
+    Ctl::new(binary("haystackctl"), &cluster).run("get key", "", 1);
+}
+
+#[test]
+#[ignore = "tests/run upgrade"]
+fn this_haystackctl_refuses_older_daemons_with_the_remedy() {
+    for release in [V0_5, V0_4] {
+        let mut cluster = Cluster::unstarted(1, DURABLE);
+        cluster.use_haystackd(release.binary("haystackd"));
+        cluster.start("n1");
+        let old = release.ctl(&cluster);
+        old.ok("wait --ready");
+        for line in ["put key value", "get key", "dump", "status", "backup -"] {
+            let output = Ctl::new(binary("haystackctl"), &cluster).command(line).output().unwrap();
+            let said = text(&output.stderr).to_lowercase();
+            assert!(
+                !output.status.success() && said.contains("release") && said.contains("upgrade"),
+                "{line}: {output:?}"
+            );
+        }
+        old.run("get key", "", 1);
+    }
+}
