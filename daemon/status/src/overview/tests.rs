@@ -92,11 +92,11 @@ fn a_large_cluster_is_polled_in_rotation_and_a_cut_link_stays_visible() {
     let mut overview = Overview::default();
     let asked: BTreeSet<_> = (0..13).flat_map(|_| overview.targets(&own)).collect();
     assert_eq!((asked.len(), overview.targets(&own).len()), (99, ASKED_MAX));
-    let answers = Vec::from_iter((1..=100).map(|number| Status { node: node(number), ..own.clone() }));
+    let mut answers = Vec::from_iter((1..=100).map(|number| Status { node: node(number), ..own.clone() }));
     render(&mut overview, 0, &answers, &[]);
     overview.observe(Duration::ZERO, &answers[98], &silent(100, 100));
     overview.observe(Duration::ZERO, &answers[99], &silent(99, 9000));
-    let page = overview.render(Duration::ZERO, node(1), &view_of(answers), &[]);
+    let page = overview.render(Duration::ZERO, node(1), &view_of(answers.clone()), &[]);
     assert_eq!(page["links"]["nodes"].as_array().unwrap().len(), 32);
     assert_eq!(page["problems"][0], "one-way cut: packets from n99 do not reach n100");
     let ends = [99, 100].map(|number| SocketAddr::from(([127, 0, 0, number], 7400)));

@@ -214,7 +214,7 @@ fn a_backup_without_checksums_and_settings_passes_only_with_all_that_new_hosts_n
     let restore = |path: &Path| Cluster::found(1, &[]).order(&["restore", path.to_str().unwrap()]);
     let said = restore(&backup);
     assert!(said.contains("not restored: min_replicas_for_writes, repair_after,"), "{said}");
-    assert!(said.contains("read_lease, backup_every"), "{said}");
+    assert!(said.contains("read_lease, auto_finalize, backup_every"), "{said}");
     let file = source.dir.path().join("file");
     source.cluster.order(&["backup", file.to_str().unwrap()]);
     assert!(restore(&file).contains("no users, cache rules or cluster settings were restored"));

@@ -232,15 +232,18 @@ mod tests {
         };
         let view = view_of([status_of(1)]);
         let misfit = |status| sizes.misfit(&view, &status, false).unwrap_or_default();
-        assert_eq!(misfit(status(63, 18_100, 6600)), "");
-        assert!(misfit(status(62, 18_100, 6600)).contains("`k00` has 63 bytes, and n1 allows 62"));
-        assert!(misfit(status(63, 18_099, 6600)).contains("`memory_limit`"));
-        assert!(misfit(status(63, 18_100, 6599)).contains("disk space"));
-        assert_eq!(sizes.misfit(&view, &status(63, 18_100, 0), true), None);
+        let packed = total(&sizes.slots).packed;
+        let needed = packed + sizes.overhead(packed);
+        assert!(packed > 100 * 63);
+        assert_eq!(misfit(status(63, needed, 6600)), "");
+        assert!(misfit(status(62, needed, 6600)).contains("`k00` has 63 bytes, and n1 allows 62"));
+        assert!(misfit(status(63, needed - 1, 6600)).contains("`memory_limit`"));
+        assert!(misfit(status(63, needed, 6599)).contains("disk space"));
+        assert_eq!(sizes.misfit(&view, &status(63, needed, 0), true), None);
 
         let mut half = status_of(1);
         half.groups[2].replicas.remove(0);
-        assert_eq!(sizes.misfit(&view_of([half]), &status(63, 15_000, 6600), false), None);
+        assert_eq!(sizes.misfit(&view_of([half]), &status(63, needed - 1, 6600), false), None);
     }
 
     #[test]

@@ -118,7 +118,7 @@ mod tests {
                 status
             });
             let needed = Splits::needed(&sizes, &view_of([statuses[0].clone()]), &statuses);
-            assert_eq!(needed.map(|needed| needed.size), splits.then_some(13_400), "{free}");
+            assert_eq!(needed.map(|needed| needed.size), splits.then_some(12_601), "{free}");
         }
     }
 
