@@ -49,7 +49,7 @@ def define(api, kind):
 
 
 def archive_previous(scratch):
-    commit, version = Path("tests/releases").read_text().split()[-2:]
+    commit, version, _level = Path("tests/releases").read_text().split()[-3:]
     archive = scratch / f"chart-{version}.tgz"
     run("git", "archive", "--prefix=chart/", f"--output={archive}", f"{commit}:{CHART}")
     return archive

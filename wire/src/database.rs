@@ -43,12 +43,11 @@ const PREFIXES: [&str; Database::COUNT as usize] = [
 
 /// The reserved prefix with which a name begins, if any. Redis clients can neither see nor use such a name.
 #[inline]
-pub fn reserved_prefix(name: &[u8], is_level_4: bool) -> Option<&'static str> {
+pub fn reserved_prefix(name: &[u8]) -> Option<&'static str> {
     if !name.starts_with(RESERVED_START.as_bytes()) {
         return None;
     }
-    let newer = LEVEL_4_PREFIXES.iter().copied().filter(|_| is_level_4);
-    newer.chain([SCRIPT_PREFIX]).find(|prefix| name.starts_with(prefix.as_bytes()))
+    LEVEL_4_PREFIXES.iter().copied().chain([SCRIPT_PREFIX]).find(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
 /// A database's number. The default is 0.
@@ -94,7 +93,7 @@ impl Database {
     /// The database in which Redis clients see a stored key at feature level 4, or `None` for an internal key.
     pub fn showing(key: &[u8]) -> Option<Self> {
         let (database, name) = Self::split(key);
-        reserved_prefix(name, true).is_none().then_some(database)
+        reserved_prefix(name).is_none().then_some(database)
     }
 
     /// Splits a stored key into its database and its name there.

@@ -13,7 +13,7 @@ pub fn check_key(user: &str, prefixes: &[Bytes], context: Context, name: &[u8]) 
     let limit = KEY_LIMIT - context.database.prefix().len();
     if name.len() > limit {
         Err(Limit::NameSize.error(format!("ERR the key has {} bytes; the maximum is {limit}", name.len())))
-    } else if let Some(reserved) = reserved_prefix(name, true) {
+    } else if let Some(reserved) = reserved_prefix(name) {
         Err(Limit::ReservedKey.error(format!("NOPERM keys that begin with {reserved} are reserved")))
     } else if !prefixes.iter().any(|prefix| prefix.is_empty() || name.starts_with(prefix)) {
         Err(Reply::error(format!(

@@ -50,7 +50,7 @@ pub fn database_of_mailbox(key: &[u8]) -> Option<Database> {
 
 /// Whether a stored key has keyspace notifications. The gateway's own keys have none.
 pub fn is_notified(key: &[u8]) -> bool {
-    reserved_prefix(Database::split(key).1, true).is_none()
+    reserved_prefix(Database::split(key).1).is_none()
 }
 
 /// The namespace of a topic. The values are part of the encoding.

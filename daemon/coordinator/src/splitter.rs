@@ -19,11 +19,6 @@
 //! The client library's `Settings` and events cannot gain fields without breaking older programs. `auto_split` and
 //! `partition_size` are therefore part of the cluster mode, which every node stores, so they survive a forced recovery
 //! and a fork. The reason for a split is part of the directory's log entry. The tools receive both as status counters.
-//!
-//! With `partitions = "auto"`, releases up to feature level 4 bootstrap one partition per initial member if the members
-//! outnumber the replicas, and refuse any other proposal. A current node therefore grants either count, and proposes the
-//! older one after three refusals. While such a release runs the coordinator, it also splits for new nodes, with the
-//! reason `nodes`.
 
 mod cut;
 mod triggers;

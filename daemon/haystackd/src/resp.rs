@@ -276,7 +276,7 @@ impl RedisPort {
     /// The settings on which clients depend. There are none if only this host can reach the port.
     pub(crate) fn terms(&self) -> Vec<Term> {
         let host = self.observer.host.as_deref();
-        // A higher limit is no reason to report the peers. Those of earlier releases cannot have one.
+        // A higher limit is no reason to report the peers.
         let connections = self.granted.count.min(CONNECTIONS_USUAL);
         host.map(|host| terms::of_port(&self.config, self.users, connections, host)).unwrap_or_default()
     }

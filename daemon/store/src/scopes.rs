@@ -29,7 +29,7 @@ pub(super) fn count_prefix(records: Records<'_>, prefix: &[u8]) -> u64 {
 pub(super) fn count(records: Records<'_>, scope: &Scope) -> u64 {
     let with_prefix = |name: &[u8]| count_prefix(records, &[scope.database.prefix(), name].concat());
     let all = with_prefix(&scope.prefix);
-    if all == 0 || reserved_prefix(&scope.prefix, true).is_some() {
+    if all == 0 || reserved_prefix(&scope.prefix).is_some() {
         return 0;
     }
     let reserved = LEVEL_4_PREFIXES.iter().copied().chain([SCRIPT_PREFIX]).map(str::as_bytes);
@@ -48,7 +48,7 @@ pub(super) fn walk<'a>(
     core::iter::from_fn(move || {
         loop {
             let record = walk.next().filter(|record| record.key.starts_with(&prefix))?;
-            let Some(reserved) = reserved_prefix(&record.key[name_start..], true) else {
+            let Some(reserved) = reserved_prefix(&record.key[name_start..]) else {
                 return Some(record);
             };
             walk = records.iter_from(&end_of(&record.key[..name_start + reserved.len()])?);

@@ -1,6 +1,6 @@
 //! Rules that keep a subject in one place.
 
-use crate::workspace::{Line, is_under, product_code, report};
+use crate::workspace::{Line, is_under, product_code, report, root};
 
 /// Reports each line of product code below `dir` that `is_match` accepts, unless it lies in one of the `homes`.
 fn confine(dir: &str, homes: &[&str], remedy: &str, is_match: impl Fn(&str) -> bool) {
@@ -65,6 +65,41 @@ fn only_the_table_compares_feature_levels() {
     report(&Vec::from_iter(breaches.map(|line| {
         format!("{}:{}: declare a `Feature` in {table}, and ask `level.has(feature)`", line.file, line.number)
     })));
+}
+
+/// A gate needs a `Feature`, so no code can serve only the programs before the previous release.
+#[test]
+fn no_feature_is_gated_at_or_below_the_previous_releases_level() {
+    let lines =
+        || product_code().filter(|line| line.file == "wire/src/level.rs").map(|line| line.text.trim());
+    let oldest =
+        lines().find_map(|text| text.strip_prefix("pub const OLDEST: Self = Self(")?.strip_suffix(");"));
+    let releases = std::fs::read_to_string(root().join("tests/releases")).unwrap();
+    let released = releases.split_whitespace().last();
+    assert_eq!(oldest, released, "`Level::OLDEST` must be the level of the last line of tests/releases");
+
+    let oldest: u32 = oldest.unwrap().parse().unwrap();
+    let gated = Vec::from_iter(lines().filter_map(|text| text.strip_suffix(" => {")?.parse::<u32>().ok()));
+    assert!(!gated.is_empty(), "the rule finds no table of levels, so it is outdated");
+    let stale = gated.iter().filter(|level| **level <= oldest);
+    report(&Vec::from_iter(
+        stale.map(|level| {
+            format!("delete the features of level {level}, and the code that runs without them")
+        }),
+    ));
+
+    // Nor can another name stand for an old level.
+    let named = lines().filter(|text| text.contains("const ") && text.contains(": Self = Self("));
+    let names =
+        Vec::from_iter(named.filter_map(|text| words(text).skip_while(|word| *word != "const").nth(1)));
+    assert_eq!(
+        names,
+        ["LATEST", "FIRST", "OLDEST", "RESERVING"],
+        "declare a `Feature` instead of a level's name"
+    );
+    confine("", &["wire/src/level"], "declare a `Feature`, and ask `level.has(feature)`", |text| {
+        ["Level::FIRST", "Self::FIRST", "OLDEST.previous()"].iter().any(|name| text.contains(name))
+    });
 }
 
 #[test]

@@ -268,7 +268,7 @@ impl Connection {
     /// Changes a cluster setting for automatic splits. The request is sent to `target`, once.
     ///
     /// # Errors
-    /// As [`admin`](Self::admin). A node of version 0.1.0 never responds.
+    /// As [`admin`](Self::admin).
     pub fn set_splitting(&mut self, target: AdminTarget, setting: SplitSetting) -> Result<AdminReply, Error> {
         self.driver()
             .admin(|client, now, deadline| client.submit_set_splitting(now, target, setting, deadline))
@@ -326,7 +326,7 @@ impl Connection {
     /// replicas.
     ///
     /// # Errors
-    /// As [`admin`](Self::admin). A node of version 0.1.0 never responds.
+    /// As [`admin`](Self::admin).
     pub fn read_quarantine(&mut self, target: AdminTarget) -> Result<AdminReply, Error> {
         self.driver().admin(|client, now, deadline| client.submit_read_quarantine(now, target, deadline))
     }

@@ -73,7 +73,7 @@ fn check_release(status: &Status, details: &Details) -> Result<(), Failure> {
     }
     Err(refused(&format!(
         "{} runs release {}, and this haystackctl needs one that supports feature level {}. Use the haystackctl of that \
-         release, or upgrade the daemons as operations/older-releases.md in the manual describes",
+         release, or upgrade the daemons as operations/upgrade.md in the manual describes",
         status.name,
         status.version,
         Level::OLDEST

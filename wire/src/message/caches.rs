@@ -188,7 +188,7 @@ impl CacheRules {
     #[inline]
     pub fn position(&self, key: &[u8]) -> Option<usize> {
         let (database, mut name) = Database::split(key);
-        if reserved_prefix(name, true).is_some() {
+        if reserved_prefix(name).is_some() {
             return None;
         }
         loop {

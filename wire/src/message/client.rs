@@ -42,11 +42,6 @@ pub use borrowed::{BorrowedChange, BorrowedExpect, BorrowedWrite};
 /// The default of `value_limit`.
 pub const DEFAULT_VALUE_LIMIT: usize = 16 << 20;
 
-/// The longest value that a node with this `value_limit` accepts below feature level 5, where the default is 1 MiB.
-pub fn value_limit_below_level_5(value_limit: usize) -> usize {
-    if value_limit == DEFAULT_VALUE_LIMIT { 1 << 20 } else { value_limit.min(VALUE_LIMIT) }
-}
-
 /// Maximum outstanding operations per session: the size of its replicated reply cache.
 pub const SESSION_WINDOW: u64 = 64;
 

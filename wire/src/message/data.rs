@@ -38,10 +38,6 @@ pub use transaction::{
 pub const OPERATIONS_MAX: usize = 100_000;
 /// Maximum distinct keys of one transaction, and maximum keys of one query.
 pub const KEYS_MAX: usize = 32_000;
-/// The longest list that a [`Call`] may hold at feature level 3.
-pub const LEVEL_3_OPERATIONS_MAX: usize = 10_000;
-/// Longest time to live at feature level 3: 10 years.
-pub const LEVEL_3_TTL_MAX_MS: u64 = 3653 * 24 * 3600 * 1000;
 /// Longest time for which a [`Call::Prepare`] may lock keys before their partition recovers the transaction.
 pub const PATIENCE_MAX_MS: u32 = 30_000;
 /// Longest time for which a leader holds a [`Query::Watch`] or [`Query::Wait`] that has no changes to return.

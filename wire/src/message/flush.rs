@@ -44,7 +44,7 @@ impl Flush {
 /// Whether Redis clients see a stored key in a scope.
 pub fn is_in_scope(scope: &Scope, key: &[u8]) -> bool {
     key.strip_prefix(scope.database.prefix())
-        .is_some_and(|name| name.starts_with(&scope.prefix) && reserved_prefix(name, true).is_none())
+        .is_some_and(|name| name.starts_with(&scope.prefix) && reserved_prefix(name).is_none())
 }
 
 record!(Flush { slot: Plain, scopes: Many::of(SCOPES_MAX, 2, Plain) });

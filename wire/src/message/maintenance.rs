@@ -10,8 +10,7 @@ use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::ids::{Boot, ClusterId, Epoch, GroupId, HistoryId, NodeId};
 use crate::level::Level;
 
-/// Admin requests added after the first release. They are a separate type because adding variants to `AdminRequest`
-/// would break the client's public API.
+/// Admin requests that raise the feature level or carry out a restore.
 ///
 /// The answer is `Done`, `Refused`, `Unknown` or `Again`.  Any daemon forwards them
 /// to the coordinator, except for `NewHistory`.

@@ -2,8 +2,7 @@
 //!
 //! What it sets takes precedence over a host's own files, and everything else comes from those.
 //!
-//! These messages need feature level 6. The `Extension`, and the changes from `Setting` on, need level 7. A
-//! key ID has 4 bytes, and a seed has 32. The declarations of the layouts are in `shared/codec.rs`.
+//! A key ID has 4 bytes, and a seed has 32. The declarations of the layouts are in `shared/codec.rs`.
 
 mod codec;
 mod isolation;
@@ -24,7 +23,6 @@ use super::plan::Settings;
 use crate::codec::{DecodeError, decode_whole, encode_whole};
 use crate::ids::ClusterId;
 use crate::keys::{KEY_BYTES, KeyId, KeyRing, Rights};
-use crate::level::Feature;
 pub(super) use codec::NAMED_SETTINGS;
 pub use isolation::{BACKUP_ISOLATION, is_isolated};
 pub use verdict::BackupVerdict;
@@ -56,7 +54,7 @@ pub struct SharedConfig {
     pub memory_limit: Option<u64>,
     /// The state of the scheduled backups.
     pub backups: Backups,
-    /// What earlier releases cannot read.
+    /// The parts that a stored copy of feature level 6 lacks.
     pub extension: Extension,
 }
 
@@ -206,18 +204,6 @@ pub enum Change {
     PreferredZones(Vec<String>),
 }
 
-impl Change {
-    /// The feature that the change needs.
-    pub const fn feature(&self) -> Feature {
-        match self {
-            Self::Setting { .. } | Self::Ledger { .. } | Self::SkipRestore => Feature::ExtendedConfig,
-            Self::Cache { .. } => Feature::Caches,
-            Self::PreferredZones(_) => Feature::PreferredZones,
-            _ => Feature::SharedConfig,
-        }
-    }
-}
-
 /// What a node's own files, variables and flags say about the parts of a [`SharedConfig`], apart from the keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalConfig {
@@ -308,7 +294,7 @@ impl SharedConfig {
             && self.extension.cache_seed != Some(local.fingerprint())
     }
 
-    /// What a release of feature level 6 can read.
+    /// The configuration with an empty [`Extension`].
     #[must_use]
     pub fn without_extension(self) -> Self {
         Self { extension: Extension::default(), ..self }

@@ -89,7 +89,7 @@ impl Listing {
     }
 
     fn covers(&self, name: &[u8]) -> bool {
-        reserved_prefix(name, true).is_none() && self.prefixes.iter().any(|prefix| name.starts_with(prefix))
+        reserved_prefix(name).is_none() && self.prefixes.iter().any(|prefix| name.starts_with(prefix))
     }
 
     /// Whether a key exists, and has the type that the listing asks for.

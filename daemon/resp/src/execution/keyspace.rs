@@ -125,7 +125,7 @@ impl Keyspace {
     /// If a listing of `database` must omit this stored key, the prefix that it shares with its hidden neighbors.
     pub(super) fn hidden_prefix<'a>(&self, database: Database, key: &'a [u8]) -> Option<&'a [u8]> {
         let start = database.prefix().len();
-        let reserved = reserved_prefix(key.get(start..)?, true).filter(|_| !self.is_of_scripts)?;
+        let reserved = reserved_prefix(key.get(start..)?).filter(|_| !self.is_of_scripts)?;
         Some(&key[..start + reserved.len()])
     }
 }

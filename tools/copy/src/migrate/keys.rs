@@ -167,7 +167,7 @@ impl Reader {
     /// Fails if the cluster cannot store a key with this name.
     pub(super) fn check_name(&self, name: &[u8]) -> Result<(), Problem> {
         let limit = KEY_LIMIT - self.database.prefix().len();
-        if let Some(prefix) = reserved_prefix(name, true) {
+        if let Some(prefix) = reserved_prefix(name) {
             return Err(Cause::Name.with(format!("begins with {prefix}")));
         } else if name.len() > limit {
             return Err(Cause::Name.with(format!("the maximum is {limit} bytes")));

@@ -413,7 +413,7 @@ fn a_daemon_of_a_release_that_is_too_old_is_refused_with_the_remedy() {
     {
         let (status, _, said) = ctl(&daemon, line);
         assert!(
-            status == 3 && said.contains("n1 runs release") && said.contains("older-releases"),
+            status == 3 && said.contains("n1 runs release") && said.contains("upgrade.md"),
             "{line}: {said}"
         );
     }

@@ -20,7 +20,7 @@ impl Scope {
             Err(format!("the prefix has {} bytes; the maximum is {PREFIX_BYTES_MAX}", prefix.len()))
         } else if prefix.ends_with(b"*") {
             Err("a prefix is not a pattern: omit the `*`".to_owned())
-        } else if reserved_prefix(prefix, true).is_some() {
+        } else if reserved_prefix(prefix).is_some() {
             Err("keys with this prefix are reserved, and never evicted".to_owned())
         } else {
             Ok(())
