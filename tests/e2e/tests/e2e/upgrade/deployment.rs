@@ -134,8 +134,9 @@ impl Deployment {
 
     /// Checks that a node refuses Redis clients, and tells the operator to finalize the upgrade.
     pub(super) fn check_awaits_finalize(&self, name: &str) {
-        let warning = self.cluster.until_logged(name, "haystackctl upgrade finalize");
-        assert!(warning.contains("refusing Redis") && self.try_connect(name).is_none(), "{warning}");
+        let is_warning = |line: &str| line.contains("refusing Redis") && line.contains("upgrade finalize");
+        poll("the warning", || self.cluster.log(name).lines().any(is_warning).then_some(()));
+        assert!(self.try_connect(name).is_none());
         self.cluster.poll_json(&["status"], |status| {
             status["problems"].to_string().contains("run `haystackctl upgrade finalize`")
         });
