@@ -91,12 +91,14 @@ fn this_haystackctl_refuses_older_daemons_with_the_remedy() {
         let old = release.ctl(&cluster);
         old.ok("wait --ready");
         for line in ["put key value", "get key", "dump", "status", "backup -"] {
-            let output = Ctl::new(binary("haystackctl"), &cluster).command(line).output().unwrap();
-            let said = text(&output.stderr).to_lowercase();
-            assert!(
-                !output.status.success() && said.contains("release") && said.contains("upgrade"),
-                "{line}: {output:?}"
-            );
+            // A refused handshake may be reported only at the timeout, and a slow daemon may not have answered by then.
+            let args: Vec<&str> = line.split(' ').chain(["--timeout=1"]).collect();
+            poll(&format!("`{line}` to name the remedy"), || {
+                let output = cluster.ctl(&args);
+                assert!(!output.status.success(), "{line}: {output:?}");
+                let said = text(&output.stderr);
+                (said.contains("release") && said.contains("upgrade")).then_some(())
+            });
         }
         old.run("get key", "", 1);
     }
