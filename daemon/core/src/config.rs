@@ -210,7 +210,7 @@ impl Config {
             repair_after_durable: Duration::from_secs(300),
             feature_level: Level::LATEST,
             first_level: None,
-            finalize_after: crate::directory::finalizer::FINALIZE_AFTER,
+            finalize_after: haystack_coordinator::finalizer::FINALIZE_AFTER,
             storage: StorageLimits::default(),
             volatile_disk: false,
             memory_limit: 4 << 30,

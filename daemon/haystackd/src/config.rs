@@ -24,6 +24,7 @@ mod test_timing;
 mod tests;
 pub(crate) mod tls;
 pub(crate) mod values;
+mod variable;
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use haystack_core::directory::identity_file::{IdentityFileError, IdentityRecord};
 use haystack_core::node::Identity;
-use haystack_core::storage::{Error, IDENTITY};
+use haystack_core::storage::{self, Error, IDENTITY};
 use haystack_wire::ids::{Boot, NodeId};
 use rustix::fs::FlockOperation;
 
+use crate::disk::FileDisk;
 use crate::error::Failure;
 use crate::random;
 pub(crate) use startup::{interruptible, interruptible_with};
@@ -120,6 +121,17 @@ pub(crate) fn peek(state_dir: &Path) -> Option<IdentityRecord> {
 /// The members in the identity file. `None` if it is unreadable, or records no cluster.
 pub(crate) fn members(state_dir: &Path) -> Option<Vec<SocketAddr>> {
     peek(state_dir).filter(|persisted| persisted.grant.cluster().is_some()).map(|persisted| persisted.members)
+}
+
+/// Whether a node has used `state_dir`, and nothing there shows that it was durable.
+pub(crate) fn is_in_memory_mode(state_dir: &Path) -> bool {
+    state_dir.join(IDENTITY).exists()
+        && peek(state_dir).is_none_or(|persisted| persisted.durable_node().is_none())
+        && match storage::has_data(&mut FileDisk::new(state_dir)) {
+            Ok(has_data) => !has_data,
+            // An unrelated file has the name of the data directory.
+            Err(error) => matches!(error, Error::Io { kind: io::ErrorKind::NotADirectory, .. }),
+        }
 }
 
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {

@@ -24,6 +24,7 @@ mod clock;
 mod config;
 mod connection_limit;
 mod dev;
+mod disk;
 mod error;
 mod event_loop;
 mod footprint;

@@ -11,13 +11,17 @@ use haystack_status::{Survey, View};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::clock::{Limit, pause};
 use crate::failure::{Exit, Failure, RequestDetails};
 use crate::output;
 use crate::output::{quoted, shell_word};
-use crate::release::Requirement;
+use crate::release::{Requirement, check_release};
 
 /// The wait for a status before another daemon is tried: twice the 400 ms that a daemon waits for its peers.
-pub(crate) const STATUS_RETRY: Duration = Duration::from_millis(800);
+const STATUS_RETRY: Duration = Duration::from_millis(800);
+/// How long a daemon that has just joined may take to learn the cluster's level.
+const LEVEL_DELAY: Duration = Duration::from_secs(1);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// How long an error message waits for the status that explains a refusal.
 const GLANCE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -84,6 +88,33 @@ impl Context {
             .keys(self.keys.clone())
             .send_errors(&self.send_errors)
             .timeout(self.timeout)
+    }
+
+    /// Checks the [`Requirement`] against the first daemon that answers, unless that has been done.
+    ///
+    /// # Errors
+    /// If no daemon answers, or as [`Requirement::check`].
+    pub fn check_daemon(&self) -> Result<(), Failure> {
+        if self.requirement.level().is_some() {
+            return Ok(());
+        }
+        let mut connection = self.open_for_status()?;
+        let limit = Limit::of(self.timeout.min(LEVEL_DELAY));
+        loop {
+            let status = match connection.status() {
+                // The daemon may be waiting for a peer that the command itself does not need.
+                Err(Error::Timeout(_)) if connection.timeout() < STATUS_RETRY => {
+                    connection.set_timeout(STATUS_RETRY);
+                    continue;
+                }
+                status => status.map_err(|error| self.failure(&error, false))?,
+            };
+            check_release(&status, &connection.details_of(status.node).unwrap_or_default())?;
+            match self.requirement.check_level(&status) {
+                Err(_) if !limit.left().is_zero() => pause(POLL_PERIOD),
+                verdict => return verdict,
+            }
+        }
     }
 
     /// Connects, after [checking](Self::check_daemon) a daemon.

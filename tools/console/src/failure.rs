@@ -102,6 +102,9 @@ impl Failure {
         let no_leader = || format!("no leader of the partition answered in time {}; {SEE_STATUS}", asked());
         let message = match error {
             Error::Unreachable(Wait::Connection) => nobody(how),
+            Error::Unreachable(Wait::DaemonUpgrade | Wait::ClientUpgrade) => {
+                format!("{error} (contacted {})", how.addresses.join(", "))
+            }
             Error::Refused(Refusal::NotLeader) => no_leader(),
             Error::Refused(Refusal::NotReady) => match status() {
                 Some(view) => why_not_ready(&view).unwrap_or_else(no_leader),
@@ -183,6 +186,7 @@ const fn exit_of(error: &Error, is_write: bool) -> Exit {
         Error::SessionExpired { maybe_applied: true, .. } => Exit::Unknown,
         Error::HistoryForked { maybe_applied: true, .. } => Exit::Unknown,
         Error::SessionExpired { .. } | Error::HistoryForked { .. } => Exit::Refused,
+        Error::Unreachable(Wait::DaemonUpgrade | Wait::ClientUpgrade) => Exit::Refused,
         Error::Unreachable(_) | Error::Timeout(_) => Exit::Unreachable,
         Error::Usage(Usage::KeyTooLong { .. } | Usage::ValueTooLong { .. }) => Exit::Refused,
         Error::Usage(_) | Error::Invalid(_) => Exit::Usage,

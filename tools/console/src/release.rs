@@ -4,21 +4,14 @@
 //! save its data first, also run below it.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use haystack_client::{Error, Status};
+use haystack_client::Status;
 use haystack_status::Levels;
 use haystack_wire::level::Level;
 use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::Standing;
 
-use crate::clock::{Limit, pause};
-use crate::context::{Context, STATUS_RETRY};
 use crate::failure::{Exit, Failure};
-
-/// How long a daemon that has just joined may take to learn the cluster's level.
-const LEVEL_DELAY: Duration = Duration::from_secs(1);
-const POLL_PERIOD: Duration = Duration::from_millis(100);
 
 /// What a command needs of the cluster. Its clones share the result of the check.
 #[derive(Clone, Debug, Default)]
@@ -48,7 +41,7 @@ impl Requirement {
         self.check_level(status)
     }
 
-    fn check_level(&self, status: &Status) -> Result<(), Failure> {
+    pub(crate) fn check_level(&self, status: &Status) -> Result<(), Failure> {
         // A daemon without a map does not know the level.
         if status.standing != Standing::Member || status.groups.is_empty() {
             return Ok(());
@@ -65,7 +58,7 @@ impl Requirement {
     }
 }
 
-fn check_release(status: &Status, details: &Details) -> Result<(), Failure> {
+pub(crate) fn check_release(status: &Status, details: &Details) -> Result<(), Failure> {
     // The oldest releases send no details. A daemon that gets too many requests omits its condition.
     let own = details.nodes.get(&status.node);
     if own.is_some_and(|own| own.condition.is_none_or(|it| it.supported.includes(Level::OLDEST))) {
@@ -82,33 +75,4 @@ fn check_release(status: &Status, details: &Details) -> Result<(), Failure> {
 
 fn refused(reason: &str) -> Failure {
     Failure::new(Exit::Refused, format!("refused: {reason}"))
-}
-
-impl Context {
-    /// Checks the [`Requirement`] against the first daemon that answers, unless that has been done.
-    ///
-    /// # Errors
-    /// If no daemon answers, or as [`Requirement::check`].
-    pub fn check_daemon(&self) -> Result<(), Failure> {
-        if self.requirement.level().is_some() {
-            return Ok(());
-        }
-        let mut connection = self.open_for_status()?;
-        let limit = Limit::of(self.timeout.min(LEVEL_DELAY));
-        loop {
-            let status = match connection.status() {
-                // The daemon may be waiting for a peer that the command itself does not need.
-                Err(Error::Timeout(_)) if connection.timeout() < STATUS_RETRY => {
-                    connection.set_timeout(STATUS_RETRY);
-                    continue;
-                }
-                status => status.map_err(|error| self.failure(&error, false))?,
-            };
-            check_release(&status, &connection.details_of(status.node).unwrap_or_default())?;
-            match self.requirement.check_level(&status) {
-                Err(_) if !limit.left().is_zero() => pause(POLL_PERIOD),
-                verdict => return verdict,
-            }
-        }
-    }
 }

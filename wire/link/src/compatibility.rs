@@ -10,8 +10,6 @@ use super::endpoint::Endpoint;
 use crate::datagram::{Levels, Parameters};
 use crate::keys::Role;
 
-/// The feature bits that both ends must advertise. Releases before 0.5.0 lack some. Levels announce all later features.
-pub const FEATURES: u64 = (1 << 11) - 1;
 /// The most incompatible processes that an endpoint remembers.
 const INCOMPATIBLE_MAX: usize = 64;
 /// How long one is remembered: several of the longest pauses between two HELLOs.

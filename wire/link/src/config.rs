@@ -7,11 +7,13 @@ use std::net::SocketAddr;
 use haystack_base::ids::{LinkEnd, NetworkId};
 use haystack_base::time::Duration;
 
-use crate::compatibility::FEATURES;
 use crate::datagram::{Levels, VERSIONS, Versions};
 use crate::frame::{Class, MESSAGE_MAX_BYTES};
 use crate::keys::{KeyRing, Role};
 use crate::seal::PACKETS_PER_KEY_MAX;
+
+/// The feature bits that both ends must advertise. Releases before 0.5.0 lack some. Levels announce all later features.
+pub const FEATURES: u64 = (1 << 11) - 1;
 
 /// Maximum message size for [`super::Endpoint::send_datagram`], in bytes. Such a message and an ACK fit in one datagram
 /// on any path.

@@ -119,8 +119,8 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use thiserror::Error;
 
-pub use compatibility::{Age, FEATURES, Incompatible};
-pub use config::{ClassLimits, Congestion, DATAGRAM_MAX_BYTES, EndpointConfig, Limits, base_mtu};
+pub use compatibility::{Age, Incompatible};
+pub use config::{ClassLimits, Congestion, DATAGRAM_MAX_BYTES, EndpointConfig, FEATURES, Limits, base_mtu};
 pub use endpoint::Endpoint;
 pub use gossip::GOSSIP_MAX_BYTES;
 pub use stats::{Counter, LinkStats};

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use haystack_input::routes::{is_local, source_for};
 
-use crate::{footprint, identity_file, storage};
+use crate::{footprint, identity_file};
 
 /// Queries about the host, which tests replace.
 pub(crate) struct Host {
@@ -41,7 +41,7 @@ impl Host {
             cores: || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
             name: || rustix::system::uname().nodename().to_string_lossy().into_owned(),
             members: identity_file::members,
-            is_in_memory_mode: storage::is_in_memory_mode,
+            is_in_memory_mode: identity_file::is_in_memory_mode,
         }
     }
 

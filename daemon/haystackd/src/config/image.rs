@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::Path;
 
-use super::environment::parse;
 use super::host::Host;
 use super::places::Places;
+use super::variable::parse;
 use super::{KEYS, Settings};
 
 /// What precedes a config key in the name of its preset.

@@ -11,7 +11,7 @@ use haystack_core::storage::{Completion, Job, Lane};
 use mio::Waker;
 
 use super::ballast::Ballast;
-use super::disk::FileDisk;
+use crate::disk::FileDisk;
 
 /// The event loop's handle on the threads. Dropping it does not wait for them.
 pub(crate) struct Lanes {

@@ -14,9 +14,9 @@ use haystack_wire::message::directory::NodeState;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-use super::disk::FileDisk;
 use crate::advice::locate;
 use crate::cli::Storage;
+use crate::disk::FileDisk;
 use crate::error::Failure;
 use crate::{identity_file, report};
 use source::Source;

@@ -7,16 +7,16 @@ use std::time::Duration;
 use haystack_core::config::Config;
 use haystack_core::directory::identity_file::IdentityRecord;
 use haystack_core::node::Node;
-use haystack_core::storage::{self, DATA, ForkDecision, IDENTITY, Once, Opened, Original};
+use haystack_core::storage::{self, DATA, ForkDecision, Once, Opened, Original};
 use haystack_wire::Instant;
 use haystack_wire::rng::Rng;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use signal_hook_mio::v1_0::Signals;
 use slog::{Logger, info, warn};
 
-use super::disk::FileDisk;
 use crate::advice;
 use crate::clock::{self, Clock};
+use crate::disk::FileDisk;
 use crate::error::Failure;
 use crate::identity_file::{self, interruptible_with};
 use crate::random;
@@ -137,13 +137,6 @@ fn is_mount_or_link(path: &Path) -> bool {
 /// Whether a directory is on a memory file system.
 pub(crate) fn is_volatile(dir: &Path) -> bool {
     rustix::fs::statfs(dir).is_ok_and(|stats| VOLATILE.contains(&(stats.f_type as u32)))
-}
-
-/// Whether a node has used `dir`, and nothing there shows that it was durable.
-pub(crate) fn is_in_memory_mode(dir: &Path) -> bool {
-    dir.join(IDENTITY).exists()
-        && identity_file::peek(dir).is_none_or(|persisted| persisted.durable_node().is_none())
-        && refuse_durable_data(dir).is_ok()
 }
 
 /// Checks that `dir` holds no durable data, which a node in memory mode would silently ignore.

@@ -96,7 +96,8 @@ impl Driver {
     /// Waits until a daemon has sent its partition map.
     pub(super) fn map(&mut self) -> Result<&PartitionMap, Error> {
         let deadline = self.deadline();
-        while !self.io.has_map() && self.io.now() < deadline {
+        while !self.io.has_map() && self.io.now() < deadline && !self.io.client.is_incompatible(self.io.now())
+        {
             self.turn(deadline)?;
         }
         self.io.map()

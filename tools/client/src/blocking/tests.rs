@@ -271,6 +271,9 @@ fn a_daemon_of_an_incompatible_release_is_reported_without_waiting_for_the_timeo
         let error = Connection::connect(options(&daemon).timeout(Duration::from_secs(3600))).err().unwrap();
         assert_eq!(error, Error::Unreachable(wait));
         assert!(error.to_string().contains(remedy), "{error}");
+        let mut lazy = Connection::open(options(&daemon).timeout(Duration::from_secs(3600))).unwrap();
+        assert_eq!(lazy.put("a", "1"), Err(Error::Unreachable(wait)));
+        assert_eq!(lazy.status().err(), Some(Error::Unreachable(wait)));
     }
 }
 

@@ -1,4 +1,6 @@
-//! Recognizes binary input, so that the error can name its format.
+//! Recognizes binary input, and text that is not UTF-8, so that the error can name its format.
+
+use std::io;
 
 const EXTRACT: &str = "extract it first, or save a spreadsheet as CSV";
 const EXPORT: &str = "export the records as CSV or JSON lines";
@@ -72,4 +74,14 @@ pub(super) fn reject(sample: &[u8]) -> Result<(), String> {
              lines with binary fields".to_owned()),
         _ => Ok(()),
     }
+}
+
+/// Ends the input at text in another encoding, whose other lines are doubtful too.
+pub(super) fn require_utf8(text: &[u8], line: u64) -> io::Result<()> {
+    str::from_utf8(text).map(drop).map_err(|_| {
+        io::Error::other(format!(
+            "line {line} is not valid UTF-8. Save the file as UTF-8, or convert it, as with `iconv -f WINDOWS-1252 -t \
+             UTF-8`. For key<TAB>value lines with binary fields, use --format dump"
+        ))
+    })
 }

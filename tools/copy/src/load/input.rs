@@ -5,6 +5,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 
 use super::batch::{Batch, Content, Flushing, Sink};
+use super::binary::require_utf8;
 use super::detect::{Parser, Syntax};
 use super::{json, table};
 use crate::lines::doubts::RowChecker;
@@ -75,16 +76,6 @@ fn read_lines(input: impl Read, syntax: Syntax, header: Option<bool>, sink: &Sin
         sink.push(number, lines.read, content)?;
     }
     Ok(())
-}
-
-/// Ends the input at text in another encoding, whose other lines are doubtful too.
-pub(super) fn require_utf8(text: &[u8], line: u64) -> io::Result<()> {
-    str::from_utf8(text).map(drop).map_err(|_| {
-        io::Error::other(format!(
-            "line {line} is not valid UTF-8. Save the file as UTF-8, or convert it, as with `iconv -f WINDOWS-1252 -t \
-             UTF-8`. For key<TAB>value lines with binary fields, use --format dump"
-        ))
-    })
 }
 
 /// Returns a warning if a line is unusual, although a dump can have it.

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use csv::{ByteRecord, Reader, ReaderBuilder};
 
 use super::batch::{Content, Sink};
-use super::input::require_utf8;
+use super::binary::require_utf8;
 use crate::lines::doubts::{COLUMN_NAMES, EMPTY_KEY, TITLE_ROWS_MAX};
 use crate::lines::{BadLine, LINE_LIMIT, Record};
 

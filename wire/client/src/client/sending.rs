@@ -94,6 +94,9 @@ impl Client {
         let Some(mut entry) = self.ops.entry(key) else { return };
         let step = match entry.op.state {
             _ if now >= entry.op.deadline => expire(key, &self.ops, &self.groups),
+            State::Parked(Wait::Connection) if self.servers.is_incompatible(now) => {
+                expire(key, &self.ops, &self.groups)
+            }
             _ if now < entry.op.wake => return entry.wake_at(entry.op.wake),
             State::Sent(since) => self.retries.on_silence(
                 now,

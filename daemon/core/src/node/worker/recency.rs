@@ -15,7 +15,7 @@ use haystack_wire::sorted::SortedMap;
 
 use super::Worker;
 use crate::group::{Group, Out};
-use crate::mutation::mutated;
+use crate::mutation::{mutate, mutated};
 
 /// Reads are collected for this long, so that they share a message.
 const REPORT_DELAY: Duration = Duration::from_millis(20);
@@ -108,12 +108,12 @@ impl Worker {
     }
 
     fn report_reads(&mut self, now: Instant, hears: &dyn Fn(NodeId) -> bool) {
-        let may_report = !mutated!(self.config, ReadsUnreported);
         let mut reports: SortedMap<NodeId, Vec<_>> = SortedMap::new();
         for group in self.groups.values_mut() {
             let Some(recency) = group.recency(now).filter(|it| it.has_unreported()) else { continue };
             let reads = recency.take_unreported();
-            for peer in group.holders().filter(|node| may_report && *node != self.me && hears(*node)) {
+            mutate!(self.config, ReadsUnreported => continue);
+            for peer in group.holders().filter(|node| *node != self.me && hears(*node)) {
                 reports.entry(peer).or_default().push((group.id(), reads.clone()));
             }
         }

@@ -12,8 +12,8 @@ use haystack_wire::ids::{Ballot, ClusterId, HistoryId, LogIndex, NodeId};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 
 use crate::advice::locate;
+use crate::disk::FileDisk;
 use crate::error::Failure;
-use crate::storage::disk::FileDisk;
 
 /// A data directory or a checkpoint file.
 #[derive(Default)]
