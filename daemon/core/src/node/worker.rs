@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::codec::decode_whole;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::keys::Rights;
@@ -43,7 +44,7 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
-use haystack_wire::message::data::Kind;
+use haystack_wire::message::data::{Kind, Query};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck, ReadVote};
 use haystack_wire::message::forward::ForwardRequest;
@@ -187,6 +188,14 @@ impl Worker {
             && ForwardRequest::matches(command)
         {
             return self.on_forward(now, to, rights, request, command);
+        }
+        // A gateway of the previous release concludes from an answered census that it may use the reserved prefixes. Its keys
+        // would then keep `upgrade finalize` from raising the level.
+        if self.mode.level.may_hide_keys()
+            && let RequestBody::Command(query) = &request.body
+            && matches!(decode_whole(query, "query"), Ok(Query::Census { .. }))
+        {
+            return self.refuse(to, request, Refusal::Malformed);
         }
         self.load.count(now, &to, request);
         if kind == Some(Kind::Query)

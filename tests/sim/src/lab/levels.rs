@@ -59,7 +59,11 @@ pub(crate) fn a_level_that_rises_by_itself(seed: u64, mutations: Mutations) -> C
 #[cfg(test)]
 mod tests {
     use haystack_client::core::AdminTarget;
+    use haystack_client::core::data::Request;
+    use haystack_client::{Error, Refusal};
     use haystack_core::node::Unready;
+    use haystack_wire::ids::Slot;
+    use haystack_wire::message::data::Query;
     use haystack_wire::message::maintenance::Maintenance;
 
     use super::*;
@@ -99,11 +103,23 @@ mod tests {
         let mut sim = upgrade_with_a_dead_member(1, first);
         sim.pass(10 * SECONDS).unwrap();
         assert!(have_readiness(&sim.world, Err(Unready::LevelTooLow(first))));
+        let census = |sim: &mut Cluster| {
+            let query = Request::Query(Query::Census { slot: Slot(0) });
+            let at = sim.world.administrators().start;
+            let now = sim.world.hosts[at].clock.at(sim.world.now());
+            let due = now + Duration::from_secs(5);
+            sim.world.hosts[at].client_mut().unwrap().submit_data(now, query, due).unwrap();
+            sim.world.schedule_turn(at);
+            sim.pass(5 * SECONDS).unwrap();
+            sim.world.hosts[at].client_mut().unwrap().poll_data_completion().unwrap().outcome.map(drop)
+        };
+        assert_eq!(census(&mut sim), Err(Error::Refused(Refusal::Malformed)));
 
         let raise = Maintenance::RaiseLevel { level: Level::OLDEST.number() };
         let is_done =
             administer(&mut sim, |core, now, due| core.submit_maintenance(now, AdminTarget::Any, raise, due));
         assert!(is_done.unwrap());
         sim.require(5 * SECONDS, "both nodes are ready", |world| have_readiness(world, Ok(()))).unwrap();
+        assert_eq!(census(&mut sim), Ok(()));
     }
 }
