@@ -59,6 +59,9 @@ use scripts::Scripts;
 use sharing::Sharing;
 use states::{State, States};
 
+/// How often a unit is sent again to a leader that calls it malformed. The cause may also be permanent.
+const LEVEL_REFUSALS_MAX: u8 = 100;
+
 /// The IDs of owners that are not connections start here.
 const FIRST_INTERNAL_OWNER: u64 = 1 << 61;
 /// How often to check the deadlines of work that waits for a key or an interpreter.
@@ -207,8 +210,14 @@ impl Executor {
             {
                 unit.make_bulk().exceeded = Some(error.limit)
             }
-            // The leader is about to learn the level. Each attempt takes a round trip, so none needs a pause.
-            _ if may_go_on && failure.is_level_too_low() && backend.now < unit.deadline => {}
+            // The leader is about to learn the level, which takes about as long as one attempt.
+            _ if may_go_on
+                && failure.is_level_too_low()
+                && unit.level_refusals < LEVEL_REFUSALS_MAX
+                && backend.now < unit.deadline =>
+            {
+                unit.level_refusals += 1
+            }
             Failure::Unavailable(_) if may_go_on && self.activity.excuses(backend, &unit) => {
                 self.activity.extend(backend, &mut unit)
             }

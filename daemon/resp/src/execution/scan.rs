@@ -103,12 +103,16 @@ fn type_name(kind: Option<Type>) -> &'static str {
     kind.map_or("string", Type::name)
 }
 
+const LEVEL_PAUSE: Duration = Duration::from_millis(20);
+
 /// Makes a request, and repeats it for a while if its leader has yet to learn the feature level.
 async fn ask(io: &Io, request: Request) -> Outcome {
     let until = io.read().now + TIMEOUT;
     loop {
         match io.call(Call::Request(request.clone())).await {
-            Err(failure) if failure.is_level_too_low() && io.read().now < until => {}
+            Err(failure) if failure.is_level_too_low() && io.read().now < until => {
+                io.sleep(LEVEL_PAUSE).await
+            }
             outcome => return outcome,
         }
     }

@@ -185,6 +185,8 @@ pub(crate) struct Unit {
     pub(crate) deadline: Instant,
     /// How often the unit has got a new deadline, because it was waiting for bulk work.
     pub(super) extensions: u16,
+    /// How often a leader has refused it for a feature level that the leader had yet to learn.
+    pub(super) level_refusals: u8,
     /// The most units in this unit's job. It shrinks whenever a shared job fails.
     pub(crate) batch_max: u16,
     /// A failure that wrong guesses may have caused. The unit's scripts then run without guesses.
@@ -302,6 +304,7 @@ impl Unit {
             submitted: deadline,
             deadline,
             extensions: 0,
+            level_refusals: 0,
             batch_max: BATCH_UNITS_MAX,
             guessed_failure: None,
             uncertain_keys: Box::default(),
