@@ -95,7 +95,7 @@ impl Context {
     /// # Errors
     /// If no daemon answers, or as [`Requirement::check`].
     pub fn check_daemon(&self) -> Result<(), Failure> {
-        if self.requirement.level().is_some() {
+        if !self.requirement.needs_check() {
             return Ok(());
         }
         let mut connection = self.open_for_status()?;

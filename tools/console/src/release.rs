@@ -16,6 +16,7 @@ use crate::failure::{Exit, Failure};
 /// What a command needs of the cluster. Its clones share the result of the check.
 #[derive(Clone, Debug, Default)]
 pub struct Requirement {
+    is_waived: bool,
     accepts_any_level: bool,
     /// The cluster's level, once a member has passed the check.
     level: Arc<OnceLock<Level>>,
@@ -25,6 +26,16 @@ impl Requirement {
     /// That of a command which also works below [`Level::OLDEST`].
     pub fn any_level() -> Self {
         Self { accepts_any_level: true, ..Self::default() }
+    }
+
+    /// That of a request which every daemon that links understands. The check would make it wait for the daemon's peers.
+    pub fn none() -> Self {
+        Self { is_waived: true, ..Self::any_level() }
+    }
+
+    /// Whether a command must ask for a status before it begins.
+    pub(crate) fn needs_check(&self) -> bool {
+        !self.is_waived && self.level().is_none()
     }
 
     /// The cluster's feature level, if a check has found it.

@@ -54,8 +54,11 @@ pub(crate) use lock::run_if_helper;
 /// # Errors
 /// The command's failure, with its exit status.
 pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure> {
-    let requirement =
-        if command.works_at_any_level() { Requirement::any_level() } else { Requirement::default() };
+    let requirement = match command {
+        _ if !command.works_at_any_level() => Requirement::default(),
+        Command::Get(_) | Command::Put(_) | Command::Cas(_) | Command::Delete(_) => Requirement::none(),
+        _ => Requirement::any_level(),
+    };
     let context = &Context { requirement, ..context.clone() };
     match command {
         Command::Get(asked) => get::get(asked, context),

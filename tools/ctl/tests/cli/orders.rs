@@ -409,7 +409,7 @@ fn a_daemon_of_a_release_that_is_too_old_is_refused_with_the_remedy() {
     let daemon = cluster();
     daemon.script(|cluster| cluster.supported[0] = Level::OLDEST.previous());
     for line in
-        ["status", "members", "wait --ready", "events", "drain n3", "recover", "put k v", "dump", "list"]
+        ["status", "members", "wait --ready", "events", "drain n3", "recover", "incr k", "dump", "list"]
     {
         let (status, _, said) = ctl(&daemon, line);
         assert!(

@@ -90,15 +90,13 @@ fn this_haystackctl_refuses_older_daemons_with_the_remedy() {
         cluster.start("n1");
         let old = release.ctl(&cluster);
         old.ok("wait --ready");
-        for line in ["put key value", "get key", "dump", "status", "backup -"] {
-            // A refused handshake may be reported only at the timeout, and a slow daemon may not have answered by then.
-            let args: Vec<&str> = line.split(' ').chain(["--timeout=1"]).collect();
-            poll(&format!("`{line}` to name the remedy"), || {
-                let output = cluster.ctl(&args);
-                assert!(!output.status.success(), "{line}: {output:?}");
-                let said = text(&output.stderr);
-                (said.contains("release") && said.contains("upgrade")).then_some(())
-            });
+        for line in ["incr key", "list", "dump", "status", "backup -"] {
+            let output = Ctl::new(binary("haystackctl"), &cluster).command(line).output().unwrap();
+            let said = text(&output.stderr);
+            assert!(
+                output.status.code() == Some(3) && said.contains("release") && said.contains("upgrade"),
+                "{line}: {output:?}"
+            );
         }
         old.run("get key", "", 1);
     }
