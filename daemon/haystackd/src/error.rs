@@ -206,7 +206,7 @@ pub(crate) const EXIT_CODES: &str = "EXIT CODES:
     74  the disk is full, has failed or has stalled
     75  check-config: a name does not resolve as needed, or the network is down; `run` waits instead
     77  no permission to access the stored data
-    78  invalid configuration or key file, or stored data without `durable = true`
+    78  invalid configuration or key file, or stored data with `durable = false`
     134 (SIGABRT) an assertion failed: a bug, please report it with the log";
 
 /// The remedy for a failure to bind `addr`.

@@ -3,7 +3,7 @@
 //! A collection is an empty record, a row of [`Table::Heads`] under the same key, and any number of rows in
 //! [`Table::Rows`]. The head holds the collection's ID, with which the keys of its rows begin.
 //!
-//!  Every edit rewrites the empty record, so versions, locks, deadlines and watches work
+//! Every edit rewrites the empty record, so versions, locks, deadlines and watches work
 //! as for strings. The tables share the records' digest, snapshots and splits, and a split never divides a collection.
 //!
 //! | Table | Key | Value |

@@ -1,4 +1,4 @@
-//! Checks, sizes and decodes the calls and queries .
+//! Checks, sizes and decodes the calls and queries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -6,7 +6,7 @@
 //! If the node has dropped an idle download, the client repeats the read. Watches, feeds and backups fetch long values in
 //! the same way.
 //!
-//! An operation's first attempts are plain, so they cost nothing extra . After a `TooLarge`,
+//! An operation's first attempts are plain, so they cost nothing extra. After a `TooLarge`,
 //! its attempts are wrapped. A download changes no state, so the operation can be sent again at any time.
 
 use std::collections::VecDeque;

@@ -108,8 +108,7 @@ fn the_page_of_config_keys_is_current() {
          unless the key says otherwise.\n\
          {node}\n\
          ## Cluster settings\n\n\
-         `haystackctl config set KEY VALUE` changes these on all nodes at once, and they survive restarts. Below feature\n\
-         level 6, one of two concurrent changes can be lost.\n\
+         `haystackctl config set KEY VALUE` changes these on all nodes at once, and they survive restarts.\n\
          {cluster}"
     );
     check_page(
