@@ -306,6 +306,9 @@ impl RedisPort {
     pub(crate) fn reload(&mut self, new: Option<Resp>) {
         if let Some(new) = new {
             self.granted = connection_limit::grant(new.max_connections, self.config.threads, &self.log);
+            if new.users.is_some() {
+                self.config.password = new.password;
+            }
             self.config.users = new.users.or(self.config.users.take());
             self.config.records = new.records.or(self.config.records.take());
             self.config.tls = self.config.tls.take().map(|old| new.tls.unwrap_or(old));
@@ -326,7 +329,7 @@ impl RedisPort {
     pub(crate) fn configure(&mut self, node: &Node) {
         // With the fast hash of the host's password, the digest is the same on all hosts that have that password.
         let file_users = self.config.users.as_ref().map(Users::to_records);
-        let superseded = self.host_password.follow(self.config.users.as_ref(), node.shared());
+        let superseded = self.host_password.follow(&self.config, node.shared());
         let records = file_users.as_ref().map(|users| node.shared().users_over(users));
         self.users = terms::digest_of(records.as_deref().unwrap_or_default());
         self.pool.set_capacity(self.granted, node.memory_limit());

@@ -17,8 +17,9 @@ pub(crate) struct PasswordFiles(Vec<PathBuf>);
 
 impl PasswordFiles {
     pub(crate) fn of(dir: &Path) -> Self {
-        let configured = instances::configs(dir).into_iter().filter_map(|config| config.resp_password_file);
-        let names = configured.chain([CHART_FILE.into()]);
+        let configs = instances::configs(dir);
+        let of_chart = configs.is_empty().then(|| CHART_FILE.into());
+        let names = configs.into_iter().filter_map(|config| config.resp_password_file).chain(of_chart);
         Self(names.filter_map(|name| dir.join(name).canonicalize().ok()).collect())
     }
 

@@ -264,15 +264,31 @@ impl User {
         Err(format!("invalid user name {name:?}: use 1 to {USER_NAME_LIMIT} letters, digits and -_.@"))
     }
 
-    /// Whether its password comes from a host's variable or password file. The salt of such a hash begins with `host`. The
-    /// rest differs between hosts and between starts, so a comparison says nothing about the password.
+    /// Whether its password comes from a host's variable or password file. The hash of such a password differs between
+    /// hosts and between starts, so a comparison says nothing.
     pub fn has_host_password(&self) -> bool {
-        self.hashes.iter().any(|hash| hash.split(':').nth(2).is_some_and(|salt| salt.starts_with("686f7374")))
+        self.hashes.iter().any(|hash| has_host_salt(hash))
     }
 
     /// A digest of all fields.
     pub fn fingerprint(&self) -> u64 {
         xxh3_64(&encode_whole(self))
+    }
+}
+
+/// Whether the salt begins with `host`.
+fn has_host_salt(hash: &str) -> bool {
+    hash.split(':').nth(2).is_some_and(|salt| salt.starts_with("686f7374"))
+}
+
+impl UserEntry {
+    /// Whether this hash of the entry was taken over from a host's variable or password file.
+    pub fn is_from_host(&self, hash: &str) -> bool {
+        // Up to release 0.6.0, such a hash had no salt, and only the user that the entry replaced shows its origin.
+        let hashes = vec![hash.to_owned()];
+        let own =
+            User { name: User::DEFAULT_NAME.to_owned(), hashes, rights: Rights::ALL, prefixes: Vec::new() };
+        has_host_salt(hash) || self.replaces == Some(own.fingerprint())
     }
 }
 

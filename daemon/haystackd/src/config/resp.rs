@@ -34,6 +34,16 @@ const CONNECTIONS_MAX: u64 = 1_000_000;
 /// How long before a certificate expires the daemon warns of it.
 pub(crate) const RENEWAL: Duration = Duration::from_secs(14 * 86_400);
 
+/// The text of the variable or the password file.
+#[derive(Clone)]
+pub(crate) struct Password(pub(crate) String);
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Password")
+    }
+}
+
 /// The Redis port's validated settings. At least one address is set.
 #[derive(Clone, Debug)]
 pub(crate) struct Resp {
@@ -49,6 +59,8 @@ pub(crate) struct Resp {
     pub(crate) users: Option<Users>,
     /// The same users as they may be shown and stored: the host's password has a salted hash.
     pub(crate) records: Option<Vec<User>>,
+    /// The host's password, for a comparison with the cluster's salted hashes.
+    pub(crate) password: Option<Password>,
     pub(crate) tls: Option<Tls>,
     /// The files that `users` and `tls` come from, by config key.
     files: Vec<(&'static str, PathBuf)>,
@@ -189,7 +201,8 @@ impl Check<'_> {
         let [users, password_file, cert, key] =
             paths.each_ref().map(|path| path.as_ref().map(|(_, path)| &**path));
         let has_users = users.or(password_file).is_some() || password.is_some();
-        let (users, records) = self.users(users, password_file, password).unzip();
+        let password = self.password(password_file, password);
+        let (users, records) = self.users(users, password.as_ref()).unzip();
         let resp = Resp {
             addr,
             cluster,
@@ -202,6 +215,7 @@ impl Check<'_> {
             guards_resends: settings.resp_resend_guard.unwrap_or(true),
             users,
             records,
+            password,
             tls: self.tls(cert, key),
             files: paths.iter().flatten().cloned().collect(),
         };
@@ -214,32 +228,35 @@ impl Check<'_> {
         addr.or(cluster).map(|_| resp)
     }
 
-    /// The users of the file, and the user `default` if there is a password for it. Also their records.
-    fn users(
-        &mut self,
-        file: Option<&Path>,
-        password_file: Option<&Path>,
-        password: Option<&[u8]>,
-    ) -> Option<(Users, Vec<User>)> {
-        let users = file.and_then(|path| self.accept("resp_users", read_users(path))).map(|(_, users)| users);
-        let password = match (password_file, password) {
-            (None, None) => return users.clone().zip(users.as_ref().map(Users::to_records)),
+    /// The password of the user `default`, from its file or from the variable.
+    fn password(&mut self, file: Option<&Path>, variable: Option<&[u8]>) -> Option<Password> {
+        let text = match (file, variable) {
+            (None, None) => None,
             (None, Some(password)) => {
                 // A secret that was made with `echo` ends with a line break.
                 let text = str::from_utf8(password).map_err(|_| "the password is not UTF-8 text".to_owned());
                 let text = text.map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
-                self.accept(PASSWORD, text.and_then(|text| haystack_password::check(&text).map(|()| text)))?
+                self.accept(PASSWORD, text.and_then(|text| haystack_password::check(&text).map(|()| text)))
             }
-            (Some(path), None) => self.accept("resp_password_file", read_password(path))?,
+            (Some(path), None) => self.accept("resp_password_file", read_password(path)),
             (Some(_), Some(_)) => {
                 self.wrong("resp_password_file", "HAYSTACK_RESP_PASSWORD is set too: use only one of them");
-                return None;
+                None
             }
+        };
+        text.map(Password)
+    }
+
+    /// The users of the file, and the user `default` if there is a password for it. Also their records.
+    fn users(&mut self, file: Option<&Path>, password: Option<&Password>) -> Option<(Users, Vec<User>)> {
+        let users = file.and_then(|path| self.accept("resp_users", read_users(path))).map(|(_, users)| users);
+        let Some(Password(password)) = password else {
+            return users.clone().zip(users.as_ref().map(Users::to_records));
         };
         let random = self.accept(PASSWORD, random::bytes().map_err(|failure| failure.to_string()))?;
         let salted = Credential::of_host_password(password.as_bytes(), random).to_string();
         let with = |text: &str| users.clone().unwrap_or_default().with_default_password(text.as_bytes());
-        self.accept("resp_users", with(&password).and_then(|users| Ok((users, with(&salted)?.to_records()))))
+        self.accept("resp_users", with(password).and_then(|users| Ok((users, with(&salted)?.to_records()))))
     }
 
     pub(super) fn tcp_address(&mut self, key: &str, text: Option<&str>, port: u16) -> Option<SocketAddr> {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use haystack_e2e::text;
+use haystack_e2e::{poll, text};
 use haystack_wire::message::shared::{SHARED_FILE, SharedConfig};
 
 use super::{NAMES, Store};
@@ -65,18 +65,42 @@ fn backup_has_a_salted_hash_with_which_a_new_cluster_accepts_the_password() {
     let settings = config.path().join("backup.conf");
     fs::write(&settings, format!("dir = {:?}", backups.path())).unwrap();
     fs::write(config.path().join("haystackd.toml"), "resp_password_file = 'secret'").unwrap();
-    for name in ["secret", "password"] {
-        fs::write(config.path().join(name), PASSWORD).unwrap();
-    }
+    fs::write(config.path().join("secret"), PASSWORD).unwrap();
+    fs::write(config.path().join("password"), "of another program").unwrap();
     let old = start(&config.path().join("secret"));
     old.cluster.order(&["put", "session", "alice"]);
+    old.cluster.order(&["user", "rights", "default", "--rights", "read"]);
     old.cluster.order(&["backup", "--scheduled", "--force", settings.to_str().unwrap()]);
     drop(old);
     assert_only_salted(backups.path());
 
     let backup = fs::read_dir(&backups).unwrap().next().unwrap().unwrap().path();
-    let file = backup.join("config/password");
+    assert_eq!(fs::read_to_string(backup.join("config/password")).unwrap(), "of another program");
+    let file = backup.join("config/secret");
     let new = start(&file);
     assert_eq!(new.raw(0).ask(&["AUTH", PASSWORD]), "+OK");
     assert!(new.raw(0).ask(&["AUTH", fs::read_to_string(file).unwrap().trim()]).starts_with("-WRONGPASS"));
+    drop(new);
+
+    // A restore keeps the user's rights, but does not bring back a password that was replaced.
+    fs::write(config.path().join("secret"), "replaced").unwrap();
+    let new = start(&config.path().join("secret"));
+    new.cluster.order(&["restore", backup.to_str().unwrap()]);
+    poll("the restored rights", || {
+        let replies = new.raw(0).pipeline("AUTH replaced; SET k v");
+        replies.starts_with("+OK; -NOPERM").then_some(())
+    });
+    assert!(new.raw(0).ask(&["AUTH", PASSWORD]).starts_with("-WRONGPASS"));
+}
+
+#[test]
+fn a_password_that_is_changed_in_vain_before_a_restart_is_reported() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, PASSWORD).unwrap();
+    let mut store = start(file.path());
+    store.cluster.order(&["user", "rights", "default", "--rights", "read"]);
+    store.cluster.stop("n1");
+    fs::write(&file, "changed in vain").unwrap();
+    store.cluster.start("n1");
+    store.cluster.poll_json(&["status"], |status| status.to_string().contains("ignores what its files say"));
 }

@@ -32,9 +32,20 @@ impl Saved {
         let mut editor = Editor::open(context)?;
         let first = editor.read()?;
         for entry in self.shared.users.iter().filter(|entry| change_for(entry, &first).is_some()) {
-            if editor.change(|reading| Ok(change_for(entry, reading)))? {
-                say(&format!("user {} is as it was in the backup", entry.user.name));
+            if !editor.change(|reading| Ok(change_for(entry, reading)))? {
+                continue;
             }
+            let name = &entry.user.name;
+            let has_own =
+                first.local.users.iter().flatten().any(|own| own.name == *name && own.has_host_password());
+            let detail = match entry.user.hashes.iter().any(|hash| entry.is_from_host(hash)) {
+                _ if !has_own => "",
+                true => ", but with the password of this cluster's hosts",
+                false => {
+                    ". That overrides the password of this cluster's hosts, until you run `haystackctl user reset default`"
+                }
+            };
+            say(&format!("user {name} is as it was in the backup{detail}"));
         }
         Ok(())
     }
@@ -159,7 +170,12 @@ fn change_for(saved: &UserEntry, reading: &Reading) -> Option<Change> {
     let is_edited = local.filter(|user| !user.has_host_password()).is_some_and(|user| {
         saved.replaces != Some(user.fingerprint()) && user.hashes.last() != saved.user.hashes.last()
     });
-    let new = UserEntry { user: saved.user.clone(), replaces: local.map(|user| user.fingerprint()) };
+    let mut user = saved.user.clone();
+    // What was the old hosts' password becomes that of the new ones, which the operator may have changed after a leak.
+    if let Some(own) = local.filter(|own| own.has_host_password()).and_then(|own| own.hashes.last()) {
+        user.hashes.iter_mut().filter(|hash| saved.is_from_host(hash)).for_each(|hash| hash.clone_from(own));
+    }
+    let new = UserEntry { user, replaces: local.map(|user| user.fingerprint()) };
     (!is_in_effect && !is_edited && reading.shared.entry(name).is_none()).then(|| Change::User {
         name: name.clone(),
         expected: None,
