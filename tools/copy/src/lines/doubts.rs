@@ -45,7 +45,7 @@ pub(crate) fn may_head_table(line: &[u8]) -> bool {
     is_header(line) || is_title(line)
 }
 
-/// Checks the first lines for a title, a header and further columns. `header` is the operator's flag.
+/// Checks the first lines for a title and a header. `header` is the operator's flag.
 ///
 /// # Errors
 /// The cause and the remedy.
@@ -68,7 +68,6 @@ pub(crate) fn check_start(text: &[u8], header: Option<bool>) -> Result<(), Strin
         None | Some(true) if is_value_first => {
             format!("its header names the value before the key. {AS_TABLE}")
         }
-        _ if cells(first).count() > 2 => format!("its first line has more than two columns. {AS_TABLE}"),
         None if is_above_rows || is_header(first) && !rest.is_empty() => format!(
             "its first line may be a {}: use --header to skip it, or --no-header to load it as a record",
             if is_above_rows { "title" } else { "header" }
@@ -102,7 +101,7 @@ fn closing(text: &[u8]) -> Closing {
     }
 }
 
-/// Looks for the quoting of spreadsheets, and for empty keys.
+/// Looks for the quoting of spreadsheets, for further columns and for empty keys.
 #[derive(Debug, Default)]
 pub(crate) struct RowChecker {
     /// The line in which a cell began with a quote that is still open.
@@ -140,6 +139,9 @@ impl RowChecker {
                 Closing::At(_) | Closing::Never => {}
             }
         }
+        if value.contains(&b'\t') && !is_blank(line) && !looks_like_json(line.trim_ascii_start()) {
+            return Err(format!("line {number} has more than two columns. {AS_TABLE}"));
+        }
         Ok(())
     }
 }
@@ -150,5 +152,6 @@ pub(super) fn is_doubtful(line: &[u8], is_first: bool) -> bool {
     checker.check(if is_first { 1 } else { 2 }, line, false).is_err()
         || checker.opened_in.is_some()
         || is_header(line)
-        || is_first && is_title(line)
+        // A bare path could begin the output of `etcdctl get`.
+        || is_first && (is_title(line) || line.contains(&b'/') && !has_value(line))
 }

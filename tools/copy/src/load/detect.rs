@@ -134,6 +134,7 @@ impl<'a> Sample<'a> {
         let lines: Vec<_> = self.text.split_inclusive(|byte| *byte == b'\n').collect();
         let (pairs, _) = lines.as_chunks();
         pairs.len() > 1
+            && !pairs.iter().all(|[_, value]| is_pair(value))
             && pairs.is_sorted_by_key(|[key, _]| key)
             && pairs.iter().all(|[key, _]| key.contains(&b'/') && !is_pair(key) && !looks_like_json(key))
             && pairs.iter().filter(|[_, value]| value.contains(&b'/')).count() * 2 <= pairs.len()

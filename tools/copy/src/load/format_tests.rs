@@ -225,6 +225,7 @@ fn ambiguous_or_unsupported_input_yields_no_record_and_names_the_remedy() {
         ("f.csv", b"name,city\na,b\n", "--no-header"),
         ("f.csv", b"city,people\na,1\nb,2\n", "--no-header"),
         ("f.csv", b"Report,\nkey,value\na,b\n", "above its header"),
+        ("- --header", b"Price list\na\t1\t5000\n", "line 2 has more than two columns"),
         ("f.csv", b"Report,\na,b\n", "as a title"),
         ("-", b"Report\n\nkey\tvalue\na\tb\n", "above its header"),
         ("- --header", b"Value\tKey\nb\ta\n", "--delimiter tab"),
@@ -288,6 +289,12 @@ fn a_spreadsheets_table_is_refused_with_its_cause_and_loads_with_the_remedy() {
         clean(&["a=\"json\"", "b=\"open", "key=value"])
     );
     assert_eq!(load("-", "key\tvalue\n"), clean(&["key=value"]));
+    let mut writer = DumpWriter::default();
+    let mut dump = Vec::new();
+    for (key, value) in [("/locks/a", ""), ("config", "x"), ("svc/web", ""), ("version", "1")] {
+        writer.write(&Record::string(key.into(), value.into()), &mut dump);
+    }
+    assert_eq!(load("-", dump), clean(&["/locks/a=", "config=x", "svc/web=", "version=1"]));
 }
 
 #[test]
@@ -295,6 +302,7 @@ fn a_file_is_checked_to_its_end_before_the_first_write() {
     for (name, delimiter, last, cause) in [
         ("f.txt", "\t", &b"k\tM\xfcller\n"[..], "line 40001 is not valid UTF-8"),
         ("f.txt", "\t", b"k\t\"x\ny\"\n", "line 40001 has a quoted cell"),
+        ("f.txt", "\t", b"k\tv\tnote\n", "line 40001 has more than two columns"),
         ("f.txt", "\t", b"\tv\n", "line 40001 has an empty key"),
         ("f.csv", ",", b"k,M\xfcller\n", "line 40001 is not valid UTF-8"),
     ] {
