@@ -74,6 +74,7 @@ life() {
   echo 'resp = "127.0.0.1:6380"' > "$data/haystackd.toml"
   arguments=(run --config /data/haystackd.toml)
   start second "HAYSTACK_RESP_PASSWORD=$password"
+  # shellcheck disable=SC2034 # The `start` of the sourcing script reads it.
   arguments=()
   await healthy
   expect 'Connection refused|closed the connection|reset by peer' "$(redis ping)"

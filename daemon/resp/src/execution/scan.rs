@@ -4,6 +4,8 @@
 //! A daemon that does not know a [cursor's](super::cursors) key searches the partition for it, over as many commands as
 //! that takes. If the key is gone, the partition starts again: `SCAN` may repeat keys.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
 use haystack_commands::context::integer;
