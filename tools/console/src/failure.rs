@@ -165,7 +165,8 @@ fn nobody(how: &RequestDetails) -> String {
     let key = if how.has_key {
         "that --key-file holds a key of this cluster"
     } else {
-        "that --key-file is set if the cluster has a key"
+        "that --key-file is set if the cluster has a key. Without one, a cluster with a Redis password serves only root and \
+         the daemon's account"
     };
     format!(
         "no daemon answered at {} within {:?}. Check that one is running (`haystackd dev` starts a local test \

@@ -70,11 +70,12 @@ impl Cluster {
     }
 
     pub(super) fn warn_of_releases(&mut self, cx: &Context<'_>) {
+        let is_skipping = !cx.worker.mode().level.is_served();
         let mut obstacles = Vec::new();
         for Incompatible { addr, is_daemon, age } in cx.transport.endpoint().incompatible(cx.now) {
             if self.release_warnings.is_due(cx.now, addr, is_daemon) {
                 warn!(self.log, "connection refused: incompatible release"; "address" => %addr,
-                    "program" => if is_daemon { "daemon" } else { "client" }, "remedy" => remedy(age, is_daemon));
+                    "program" => if is_daemon { "daemon" } else { "client" }, "remedy" => remedy(age, is_daemon, is_skipping));
             }
             obstacles.extend(is_daemon.then_some((addr, age)));
         }
@@ -86,9 +87,9 @@ impl Cluster {
                 continue;
             };
             if self.release_warnings.is_due(cx.now, addr, true) {
-                warn!(self.log, "node refused: its release is too old for the cluster's feature level; upgrade and restart it";
+                warn!(self.log, "node refused: its release is too old";
                     "peer" => self.name_of(node), "address" => %addr, "supported_level" => supported.number(),
-                    "needed_level" => needed.number());
+                    "needed_level" => needed.number(), "remedy" => remedy(Age::TooOld, true, is_skipping));
             }
             // Without a map, a status may have no row for that node.
             obstacles.extend(
@@ -97,13 +98,21 @@ impl Cluster {
         }
         self.release_warnings.obstacle =
             obstacles.into_iter().min_by_key(|(addr, _)| *addr).map(|(addr, age)| {
-                format!("the daemon at {addr} runs an incompatible release: {}", remedy(age, true))
+                format!(
+                    "the daemon at {addr} runs an incompatible release: {}",
+                    remedy(age, true, is_skipping)
+                )
             });
     }
 }
 
-const fn remedy(age: Age, is_daemon: bool) -> &'static str {
+/// `is_skipping` is true unless the cluster is known to have reached the previous release, so that the others may be as old.
+const fn remedy(age: Age, is_daemon: bool, is_skipping: bool) -> &'static str {
     match (age, is_daemon) {
+        (Age::TooOld, true) if is_skipping => {
+            "a rolling upgrade cannot skip a release. Return this node to its earlier release, and upgrade one release at a \
+             time. Or, only if the cluster is durable, upgrade haystackd on all nodes, after which none can be rolled back"
+        }
         (Age::TooOld, true) => "upgrade haystackd there, and restart it",
         (Age::TooOld, false) => {
             "upgrade haystackctl there, or rebuild the program with this release's client library"
