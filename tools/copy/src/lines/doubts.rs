@@ -14,6 +14,9 @@ pub(crate) const EMPTY_KEY: &str =
 /// How many rows after the first are searched for a header, to detect files that start with a title.
 pub(crate) const TITLE_ROWS_MAX: usize = 8;
 
+/// The problem of a table that does not begin with its header or its first row.
+pub(crate) const TITLE: &str = "it seems to have a title above its header or rows; remove those lines, or use --no-header if all lines are records";
+
 const AS_TABLE: &str =
     "Use --delimiter tab to read it as a spreadsheet's table, or --format tsv to load the lines as they are";
 
@@ -31,13 +34,13 @@ fn is_header(line: &[u8]) -> bool {
     cells(line).take(2).filter(is_name).count() == 2
 }
 
-/// Whether the line has no value, and is either a phrase or a word with the empty cell that a spreadsheet appends.
+/// Whether the line has no value, and is a phrase, a fence of Markdown, or a word with the empty cell that a spreadsheet appends.
 fn is_title(line: &[u8]) -> bool {
     let text = line.trim_ascii();
     let is_phrase = text.contains(&b' ')
         && text.first().is_some_and(|first| *first == b'#' || !first.is_ascii_punctuation());
     let is_padded = line.ends_with(b"\t") && text.iter().all(u8::is_ascii_alphanumeric);
-    !has_value(line) && (is_phrase || is_padded) && !redis::is_command(text)
+    !has_value(line) && (is_phrase || is_padded || text.starts_with(b"```")) && !redis::is_command(text)
 }
 
 /// Whether further lines could show that this first one is no record.
@@ -61,17 +64,15 @@ pub(crate) fn check_start(text: &[u8], header: Option<bool>) -> Result<(), Strin
     let is_above_rows = has_rows && (is_title(first) || is_edited && !has_value(first));
     let is_value_first = cells(first).take(2).map(<[u8]>::to_ascii_lowercase).eq([&b"value"[..], b"key"]);
     Err(match header {
-        None | Some(true) if is_above_header => {
-            "it has text above its header; remove those lines, or use --no-header if all lines are records"
-                .to_owned()
-        }
+        // `--header` would skip the title, and leave a header below it to be loaded.
+        None | Some(true) if is_above_header || is_above_rows => TITLE.to_owned(),
         None | Some(true) if is_value_first => {
             format!("its header names the value before the key. {AS_TABLE}")
         }
-        None if is_above_rows || is_header(first) && !rest.is_empty() => format!(
-            "its first line may be a {}: use --header to skip it, or --no-header to load it as a record",
-            if is_above_rows { "title" } else { "header" }
-        ),
+        None if is_header(first) && !rest.is_empty() => {
+            "its first line may be a header: use --header to skip it, or --no-header to load it as a record"
+                .to_owned()
+        }
         _ => return Ok(()),
     })
 }
@@ -114,6 +115,8 @@ impl RowChecker {
     /// # Errors
     /// The line, the cause and the remedy.
     pub(crate) fn check(&mut self, number: u64, line: &[u8], is_crlf: bool) -> Result<(), String> {
+        // A row ends with CR LF, but a line break in a cell does not, so the first line may not have shown that.
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
         if let Some(opened_in) = self.opened_in {
             match closing(line) {
                 Closing::Later => {}

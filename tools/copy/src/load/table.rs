@@ -7,7 +7,7 @@ use csv::{ByteRecord, Reader, ReaderBuilder};
 
 use super::batch::{Content, Sink};
 use super::binary::require_utf8;
-use crate::lines::doubts::{COLUMN_NAMES, EMPTY_KEY, TITLE_ROWS_MAX};
+use crate::lines::doubts::{COLUMN_NAMES, EMPTY_KEY, TITLE, TITLE_ROWS_MAX};
 use crate::lines::{BadLine, LINE_LIMIT, Record};
 
 /// Delimiters that are detected in CSV.
@@ -77,9 +77,10 @@ pub(super) fn layout(sample: &[u8], delimiter: Option<u8>, header: Option<bool>)
     if let Some((key, value)) = named {
         return Ok(Layout { has_header: true, key, value, ttl_ms, columns: width(first), ..layout });
     }
-    let has_title = rest.iter().take(TITLE_ROWS_MAX).any(|row| named_columns(row).is_some());
+    let has_title = rest.iter().take(TITLE_ROWS_MAX).any(|row| named_columns(row).is_some())
+        || width(first) == 1 && 2 * rest.iter().filter(|row| width(row) > 1).count() > rest.len();
     if first.as_slice().starts_with(b"sep=") || (header != Some(false) && has_title) {
-        return Err("the CSV file has text above its header; remove those lines, or use --no-header if all rows are data".to_owned());
+        return Err(TITLE.to_owned());
     }
     if first.len() < 2 || width(first) > 2 {
         return Err(format!(
@@ -91,11 +92,8 @@ pub(super) fn layout(sample: &[u8], delimiter: Option<u8>, header: Option<bool>)
     let has_digit = |row: &ByteRecord| row.get(1).is_some_and(|value| value.iter().any(u8::is_ascii_digit));
     let heads_numbers =
         rest.len() > 1 && width(first) == 2 && !has_digit(first) && rest.iter().all(has_digit);
-    let is_title = width(first) == 1 && 2 * rest.iter().filter(|row| width(row) > 1).count() > rest.len();
-    if header.is_none()
-        && (heads_numbers || is_title || COLUMN_NAMES.iter().any(|name| column(first, name).is_some()))
-    {
-        return Err("the first CSV row is ambiguous: use --header to skip it as a title or as column names, or --no-header to load it".to_owned());
+    if header.is_none() && (heads_numbers || COLUMN_NAMES.iter().any(|name| column(first, name).is_some())) {
+        return Err("the first CSV row is ambiguous: use --header to skip it as column names, or --no-header to load it".to_owned());
     }
     Ok(layout)
 }
