@@ -63,7 +63,7 @@ impl Connection {
         &mut self,
         shared: &mut Shared,
         command: &'static Command,
-        words: &mut Vec<Bytes>,
+        words: &[Bytes],
         (position, is_resumed): (u64, bool),
     ) -> Result<bool, Reply> {
         if !is_resumed {
@@ -76,7 +76,7 @@ impl Connection {
             if self.intake.is_some() {
                 let first = self.session.multi().and_then(|multi| multi.queued.first());
                 let (command, words) =
-                    first.map_or((command, &words[..]), |(command, words)| (*command, &words[..]));
+                    first.map_or((command, words), |(command, words)| (*command, &words[..]));
                 self.running.note_large(command, words);
             }
             if let Some(work) = self.prerequisite(shared, command, words, position) {
@@ -92,7 +92,7 @@ impl Connection {
             && let Some(gate) = self.subscriber.gate(pubsub, backend, &self.session, command, words)?
             && !pubsub.pass(backend, self.id, gate, self.deadline)
         {
-            self.awaited = Some(Awaited::Gate(Request::resumed(words.clone(), position)));
+            self.awaited = Some(Awaited::Gate(Request::resumed(words.to_vec(), position)));
             return Ok(true);
         }
         Ok(false)
