@@ -3,17 +3,8 @@
 
 use std::net::SocketAddr;
 
-use haystack_base::time::{Duration, Instant};
-
 use super::config::Limits;
-use super::endpoint::Endpoint;
 use crate::datagram::{Levels, Parameters};
-use crate::keys::Role;
-
-/// The most incompatible processes that an endpoint remembers.
-const INCOMPATIBLE_MAX: usize = 64;
-/// How long one is remembered: several of the longest pauses between two HELLOs.
-const INCOMPATIBLE_TTL: Duration = Duration::from_secs(5);
 
 /// How another program's release relates to this one, if they cannot work together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,31 +41,5 @@ impl Limits {
         } else {
             (remote.oldest > own.latest).then_some(Age::TooNew)
         }
-    }
-}
-
-impl Endpoint {
-    /// The processes with which a handshake has recently failed because of their release, and which have no link since. Only
-    /// a key authenticates that, so use it for diagnostics alone.
-    pub fn incompatible(&self, now: Instant) -> impl Iterator<Item = Incompatible> {
-        let recent = self.incompatible.iter().filter(move |(_, at)| now < *at + INCOMPATIBLE_TTL);
-        recent.map(|(process, _)| *process)
-    }
-
-    pub(super) fn refuse_release(&mut self, now: Instant, addr: SocketAddr, role: Role, age: Age) {
-        self.stats.release_mismatch += 1;
-        self.note_incompatible(now, addr, role, age);
-    }
-
-    pub(super) fn note_incompatible(&mut self, now: Instant, addr: SocketAddr, role: Role, age: Age) {
-        self.forget_incompatible(addr);
-        if self.incompatible.len() == INCOMPATIBLE_MAX {
-            self.incompatible.pop_front();
-        }
-        self.incompatible.push_back((Incompatible { addr, is_daemon: role == Role::Peer, age }, now));
-    }
-
-    pub(super) fn forget_incompatible(&mut self, addr: SocketAddr) {
-        self.incompatible.retain(|(process, _)| process.addr != addr);
     }
 }

@@ -90,6 +90,7 @@ mod gossip;
 mod half_open;
 mod handshake;
 mod inbox;
+mod incompatible;
 mod incomplete;
 mod initiator;
 mod key_limit;

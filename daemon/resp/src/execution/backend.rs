@@ -42,6 +42,8 @@ use large_edits::{LARGE_ROWS_MIN, LargeEdits};
 /// A write's timeout divided by this is reserved for resolving its outcome.
 const RESOLVE_SHARE: u32 = 6;
 
+/// How often a request is sent again to a leader that calls it malformed. The cause may also be permanent.
+pub(super) const LEVEL_REFUSALS_MAX: u8 = 100;
 const LEVEL_TOO_LOW: &str =
     "its partition's leader has not learned the cluster's feature level; see `haystackctl status`";
 

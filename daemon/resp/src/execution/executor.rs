@@ -34,7 +34,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::time::earliest;
 
-use super::backend::{Backend, ConnectionId, Failure, Owner};
+use super::backend::{Backend, ConnectionId, Failure, LEVEL_REFUSALS_MAX, Owner};
 use super::lookups::Lookups;
 use super::sequences::completes;
 use super::unit::{Done, Route, Unit};
@@ -58,9 +58,6 @@ use routing::Stage;
 use scripts::Scripts;
 use sharing::Sharing;
 use states::{State, States};
-
-/// How often a unit is sent again to a leader that calls it malformed. The cause may also be permanent.
-const LEVEL_REFUSALS_MAX: u8 = 100;
 
 /// The IDs of owners that are not connections start here.
 const FIRST_INTERNAL_OWNER: u64 = 1 << 61;

@@ -4,8 +4,6 @@
 //! A daemon that does not know a [cursor's](super::cursors) key searches the partition for it, over as many commands as
 //! that takes. If the key is gone, the partition starts again: `SCAN` may repeat keys.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
 use haystack_commands::context::integer;
@@ -24,7 +22,7 @@ use haystack_wire::message::rows::Type;
 use haystack_wire::slot::SLOTS;
 use haystack_wire::sorted::SortedSet;
 
-use super::backend::{Backend, Failure};
+use super::backend::{Backend, Failure, LEVEL_REFUSALS_MAX};
 use super::cursors::{
     CURSOR_BITS, Cursors, DENSE_KEYS, Position, Search, cursor, is_landmark, slot_of_cursor,
 };
@@ -105,15 +103,16 @@ fn type_name(kind: Option<Type>) -> &'static str {
     kind.map_or("string", Type::name)
 }
 
-const LEVEL_PAUSE: Duration = Duration::from_millis(20);
-
 /// Makes a request, and repeats it for a while if its leader has yet to learn the feature level.
 async fn ask(io: &Io, request: Request) -> Outcome {
     let until = io.read().now + TIMEOUT;
+    let mut refusals = 0;
     loop {
         match io.call(Call::Request(request.clone())).await {
-            Err(failure) if failure.is_level_too_low() && io.read().now < until => {
-                io.sleep(LEVEL_PAUSE).await
+            Err(failure)
+                if failure.is_level_too_low() && refusals < LEVEL_REFUSALS_MAX && io.read().now < until =>
+            {
+                refusals += 1
             }
             outcome => return outcome,
         }

@@ -70,7 +70,7 @@ impl Cluster {
     }
 
     pub(super) fn warn_of_releases(&mut self, cx: &Context<'_>) {
-        let is_skipping = !cx.worker.mode().level.is_served();
+        let is_skipping = self.id().is_some() && !cx.worker.mode().level.is_served();
         let mut obstacles = Vec::new();
         for Incompatible { addr, is_daemon, age } in cx.transport.endpoint().incompatible(cx.now) {
             if self.release_warnings.is_due(cx.now, addr, is_daemon) {
@@ -106,7 +106,7 @@ impl Cluster {
     }
 }
 
-/// `is_skipping` is true unless the cluster is known to have reached the previous release, so that the others may be as old.
+/// `is_skipping` is true for a cluster that is not known to have reached the previous release, so that all others may be as old.
 const fn remedy(age: Age, is_daemon: bool, is_skipping: bool) -> &'static str {
     match (age, is_daemon) {
         (Age::TooOld, true) if is_skipping => {
