@@ -85,6 +85,8 @@ tests:
     input_series:
       - {series: 'haystack_memory_used_bytes{job="healthy",instance="a"}', values: '70x60'}
       - {series: 'haystack_memory_used_bytes{job="faulty",instance="a"}', values: '85x60'}
+      - {series: 'haystack_memory_evictable_bytes{job="healthy",instance="a"}', values: '0x60'}
+      - {series: 'haystack_memory_evictable_bytes{job="faulty",instance="a"}', values: '0x60'}
       - {series: 'haystack_memory_limit_bytes{job="healthy",instance="a"}', values: '100x60'}
       - {series: 'haystack_memory_limit_bytes{job="faulty",instance="a"}', values: '100x60'}
     promql_expr_test:
