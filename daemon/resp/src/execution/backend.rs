@@ -106,10 +106,12 @@ pub(crate) enum Owner {
 }
 
 impl Owner {
-    /// Whether an answer to its reads says nothing about the partition's majority.
+    /// Whether an answer to its reads does not show that the partition serves commands.
     const fn only_peeks(self) -> bool {
         use Owner::{Inquiry, Marker, Parking, PubSub, Tracker, Wait};
         matches!(self, Wait(_) | Parking(_) | PubSub(_) | Tracker(_) | Inquiry(_) | Marker(..))
+            // A fenced node still answers listings, so the sweeps would keep its gateway from withdrawing.
+            || matches!(self, Self::Part(Reader::Orphans, _))
     }
 
     /// Whether the request is made even while no command runs.
