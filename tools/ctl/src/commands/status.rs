@@ -4,7 +4,7 @@ mod survey;
 
 use std::time::Duration;
 
-use haystack_client::{Connection, Error};
+use haystack_client::{Connection, Error, Wait};
 use haystack_status::{Health, Survey, judge, show};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -93,11 +93,17 @@ pub(crate) fn ask_one(context: &Context) -> Result<View, Failure> {
 /// If no daemon answers.
 pub(crate) fn look(connection: &mut Connection, limit: Duration) -> Result<View, Error> {
     let soon = View::of(survey(connection, limit.min(SOON)));
-    if soon.as_ref().err().is_none_or(Error::is_cluster_conflict) || limit <= SOON {
+    if soon.as_ref().err().is_none_or(is_refusal) || limit <= SOON {
         return soon;
     }
     say(&format!("waiting: no daemon answers yet (up to {limit:?})"));
     View::of(survey(connection, limit - SOON))
+}
+
+/// Whether daemons have answered, but cannot be used.
+const fn is_refusal(error: &Error) -> bool {
+    error.is_cluster_conflict()
+        || matches!(error, Error::Unreachable(Wait::DaemonUpgrade | Wait::ClientUpgrade))
 }
 
 /// Reports the cluster as unavailable because no daemon answered.
@@ -151,7 +157,7 @@ pub(crate) fn wait_ready(context: &Context) -> Result<Exit, Failure> {
         }
         let missing = match &seen {
             Ok(view) => haystack_status::missing(view).join("; "),
-            Err(error) if error.is_cluster_conflict() => return Err(context.failure(error, false)),
+            Err(error) if is_refusal(error) => return Err(context.failure(error, false)),
             Err(_) => format!("no daemon answers at {}", context.addresses.join(", ")),
         };
         if let (Ok(view), true) = (&seen, missing.is_empty()) {

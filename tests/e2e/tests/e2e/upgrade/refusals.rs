@@ -5,10 +5,9 @@ use haystack_e2e::{Cluster, binary, poll, text};
 use super::deployment::Deployment;
 use super::{Ctl, DURABLE, Release, V0_4, V0_5};
 
-/// Waits until a node has logged that the daemon at an address must be upgraded.
-fn await_remedy(cluster: &Cluster, name: &str, address: &str) {
-    let is_remedy =
-        |line: &str| ["refused", address, "upgrade", "restart"].iter().all(|part| line.contains(part));
+/// Waits until a node has logged the remedy for the daemon at an address.
+fn await_remedy(cluster: &Cluster, name: &str, address: &str, remedy: &str) {
+    let is_remedy = |line: &str| ["refused", address, remedy].iter().all(|part| line.contains(part));
     poll(&format!("{name} to name {address}"), || cluster.log(name).lines().any(is_remedy).then_some(()));
 }
 
@@ -16,7 +15,7 @@ fn await_remedy(cluster: &Cluster, name: &str, address: &str) {
 fn check_skipping_a_release(from: &Release) {
     let mut deployment = Deployment::of_release(from, 3, DURABLE);
     deployment.restart("n1", binary("haystackd"));
-    await_remedy(&deployment.cluster, "n1", &deployment.cluster.address("n2"));
+    await_remedy(&deployment.cluster, "n1", &deployment.cluster.address("n2"), "cannot skip a release");
     // The older nodes are a majority, and go on alone.
     deployment.check("n2");
     assert!(deployment.try_connect("n1").is_none());
@@ -47,7 +46,7 @@ fn older_daemons_join_only_once_they_are_upgraded() {
     for (name, release) in [("n2", V0_5), ("n3", V0_4)] {
         cluster.use_haystackd(release.binary("haystackd"));
         cluster.join(name);
-        await_remedy(&cluster, "n1", &cluster.address(name));
+        await_remedy(&cluster, "n1", &cluster.address(name), "upgrade haystackd there");
     }
     let n1 = cluster.address("n1");
     let refusal = format!("n2 ({}) is refused", cluster.address("n2"));
