@@ -83,10 +83,11 @@ const HOST_CERTIFICATES: &str = r#"new='openssl req -nodes -newkey ec -pkeyopt e
 
 /// A Redis with a TLS port on `localhost`, and that port.
 fn tls_redis(flags: &[&str]) -> (Redis, u16) {
-    let mut redis = Redis::start(flags);
+    let port: u16 = ports::address().rsplit_once(':').unwrap().1.parse().unwrap();
+    // Redis 7.0 decides at its start which port a cluster's node announces.
+    let mut redis = Redis::start(&[flags, &["--cluster-announce-port", &port.to_string()]].concat());
     let certificates = ["-ec", HOST_CERTIFICATES, "127.0.0.1"];
     checked(&Command::new("sh").args(certificates).current_dir(redis.dir.path()).output().unwrap(), 0);
-    let port = ports::address().rsplit_once(':').unwrap().1.parse().unwrap();
     present(&mut redis, "other");
     redis.run(&format!("CONFIG SET tls-ca-cert-file ca.crt tls-auth-clients no tls-port {port}"));
     (redis, port)
