@@ -73,9 +73,8 @@ groups:
           summary: "Keys on {{ $labels.instance }} stay locked"
           runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystacktransactionsblocked
       - alert: HaystackMemoryHigh
-        # Daemons of earlier releases report no evictable bytes.
         expr: >-
-          (haystack_memory_used_bytes - haystack_memory_evictable_bytes or haystack_memory_used_bytes)
+          (haystack_memory_used_bytes - haystack_memory_evictable_bytes)
           / haystack_memory_limit_bytes > 0.8
         for: 5m
         labels: {severity: warning}
