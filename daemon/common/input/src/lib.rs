@@ -15,7 +15,6 @@
 //! `units.rs`. The modules are small, and can be read in any order.
 
 pub mod args;
-pub mod certificate;
 pub mod cgroup;
 pub mod completions;
 pub mod memory;

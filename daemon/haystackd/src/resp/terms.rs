@@ -1,13 +1,14 @@
 //! What would make this daemon's Redis port refuse a client that the other daemons accept
 //! (daemon/membership/src/terms.rs).
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use haystack_input::certificate::Fields;
 use haystack_wire::message::health::{Concern, Finding, Term};
 use haystack_wire::message::shared::User;
+use pkcs8::der::asn1::AnyRef;
 use rustls::pki_types::ServerName;
 use webpki::EndEntityCert;
+use x509_parser::parse_x509_certificate;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::resp::{RENEWAL, Resp};
@@ -43,8 +44,8 @@ pub(super) fn of_port(config: &Resp, users: u64, connections: usize, host: &str)
 }
 
 fn of_certificate(tls: &Tls, host: &str) -> Vec<(Concern, u64)> {
-    let root = tls.chain.last().and_then(|last| Fields::of(last));
-    let mut terms = Vec::from_iter(root.map(|it| (Concern::CertificateIssuer, xxh3_64(it.issuer.value()))));
+    let issuer = tls.chain.last().and_then(|last| issuer_digest(last));
+    let mut terms = Vec::from_iter(issuer.map(|digest| (Concern::CertificateIssuer, digest)));
     let Some(own) = tls.chain.first().and_then(|own| EndEntityCert::try_from(own).ok()) else { return terms };
     let covers =
         ServerName::try_from(host).is_ok_and(|name| own.verify_is_valid_for_subject_name(&name).is_ok());
@@ -61,12 +62,37 @@ fn of_certificate(tls: &Tls, host: &str) -> Vec<(Concern, u64)> {
     terms
 }
 
+/// Nodes of different releases compare this digest, so it stays that of the name's DER without its header.
+fn issuer_digest(der: &[u8]) -> Option<u64> {
+    let (_, certificate) = parse_x509_certificate(der).ok()?;
+    Some(xxh3_64(AnyRef::try_from(certificate.issuer.as_raw()).ok()?.value()))
+}
+
 /// The finding that the certificate is invalid at this time since 1970, or soon will be.
 pub(super) fn validity(tls: &Tls, now: Duration) -> Option<Finding> {
-    let [start, end] = Fields::of(tls.chain.first()?)?.validity;
-    match end?.checked_sub(now).filter(|_| start.is_none_or(|start| start <= now)) {
+    let (_, certificate) = parse_x509_certificate(tls.chain.first()?).ok()?;
+    let [start, end] = [certificate.validity.not_before, certificate.validity.not_after]
+        .map(|time| SystemTime::from(time.to_datetime()));
+    let now = SystemTime::UNIX_EPOCH + now;
+    match end.duration_since(now).ok().filter(|_| start <= now) {
         None => Some(Finding::of(Concern::CertificateInvalid)),
         Some(left) => (left < RENEWAL)
             .then_some(Finding { concern: Concern::CertificateExpiring, amount: left.as_secs() }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject as _;
+
+    use super::*;
+
+    #[test]
+    fn the_issuers_digest_omits_the_header_of_the_name() {
+        let pem = include_bytes!("../../../../tests/e2e/golden/backup-level-7/config/redis.pem");
+        let der = CertificateDer::from_pem_slice(pem).unwrap();
+        let contents = xxh3_64(EndEntityCert::try_from(&der).unwrap().issuer());
+        assert_eq!(issuer_digest(&der), Some(contents));
     }
 }

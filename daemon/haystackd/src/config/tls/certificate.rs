@@ -2,11 +2,11 @@
 
 use std::time::SystemTime;
 
-use haystack_input::certificate::Fields;
 use pkcs8::der::asn1::UintRef;
 use pkcs8::der::{Decode as _, Encode as _};
 use pkcs8::{ObjectIdentifier, SubjectPublicKeyInfoRef};
 use rustls::sign::SigningKey;
+use x509_parser::parse_x509_certificate;
 
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
 const RSA_PSS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.10");
@@ -22,15 +22,17 @@ const UNCOMPRESSED: u8 = 4;
 
 pub(super) struct Certificate<'a> {
     key: SubjectPublicKeyInfoRef<'a>,
+    /// `None` before 1970.
     pub(super) expiry: Option<SystemTime>,
 }
 
 impl<'a> Certificate<'a> {
     /// Parses a DER certificate (RFC 5280, section 4.1).
     pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
-        let Fields { validity: [_, end], key, .. } = Fields::of(der)?;
-        let expiry = end.and_then(|end| SystemTime::UNIX_EPOCH.checked_add(end));
-        Some(Self { key: key.decode_as().ok()?, expiry })
+        let (_, certificate) = parse_x509_certificate(der).ok()?;
+        let key = SubjectPublicKeyInfoRef::from_der(certificate.tbs_certificate.subject_pki.raw).ok()?;
+        let end = SystemTime::from(certificate.validity.not_after.to_datetime());
+        Some(Self { key, expiry: (end >= SystemTime::UNIX_EPOCH).then_some(end) })
     }
 
     pub(super) fn public_key(&self) -> &'a [u8] {

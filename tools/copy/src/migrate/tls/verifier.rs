@@ -3,12 +3,6 @@
 //! webpki decides, except for three kinds that it refuses, but that OpenSSL makes by default and Redis clients accept: a
 //! self-signed authority that is its own server, X.509 version 1, and a host that appears only as the common name.
 
-use std::time::Duration;
-
-use haystack_input::certificate::Fields;
-use pkcs8::ObjectIdentifier;
-use pkcs8::der::asn1::{AnyRef, BitStringRef};
-use pkcs8::der::{Decode as _, Encode as _};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -18,8 +12,9 @@ use rustls::pki_types::{
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use webpki::{EndEntityCert, RawPublicKeyEntity};
-
-const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
+use x509_parser::certificate::X509Certificate;
+use x509_parser::parse_x509_certificate;
+use x509_parser::x509::X509Version;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Check {
@@ -57,14 +52,15 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        let own = Certificate::parse(der)?;
+        let own = parse(der)?;
         let all = self.algorithms.all;
-        let has_signed = |issuer: Certificate<'_>| {
-            let fitting = all.iter().filter(|it| *it.signature_alg_id() == *own.fields.algorithm.value());
-            issuer.fields.subject == own.fields.issuer && issuer.has_signed(fitting, &own.body, own.signature)
+        // A signature holds only under the algorithm that made it, so all supported ones may be tried.
+        let has_issued = |issuer: X509Certificate<'_>| {
+            issuer.subject.as_raw() == own.issuer.as_raw()
+                && has_signed(&issuer, all.iter(), own.tbs_certificate.as_ref(), &own.signature_value.data)
         };
         if !self.trusted.iter().any(|trusted| trusted == der) {
-            if own.fields.has_version {
+            if own.version != X509Version::V1 {
                 let parsed = ParsedCertificate::try_from(der)?;
                 return verify_server_cert_signed_by_trust_anchor(
                     &parsed,
@@ -75,13 +71,13 @@ impl Verifier {
                 );
             }
             // Version 1 has no extensions, so the signature and the dates are all that there is to check.
-            if !self.trusted.iter().flat_map(|it| Certificate::parse(it)).any(has_signed) {
+            if !self.trusted.iter().flat_map(|it| parse(it)).any(has_issued) {
                 return Err(CertificateError::UnknownIssuer.into());
             }
         }
-        match Duration::from_secs(now.as_secs()) {
-            now if now < own.validity[0] => Err(CertificateError::NotValidYet.into()),
-            now if now > own.validity[1] => Err(CertificateError::Expired.into()),
+        match now.as_secs().cast_signed() {
+            now if now < own.validity.not_before.timestamp() => Err(CertificateError::NotValidYet.into()),
+            now if now > own.validity.not_after.timestamp() => Err(CertificateError::Expired.into()),
             _ => Ok(()),
         }
     }
@@ -103,8 +99,9 @@ fn check_name(der: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Err
         }
         _ => !presented.is_empty(),
     };
-    let common =
-        Certificate::parse(der)?.common_name().filter(|_| !has_alternatives).map(String::from_utf8_lossy);
+    let own = parse(der)?;
+    let common = own.subject.iter_common_name().next().filter(|_| !has_alternatives);
+    let common = common.map(|common| String::from_utf8_lossy(common.as_slice()));
     if common.as_ref().is_some_and(|common| covers(common, name)) {
         return Ok(());
     }
@@ -150,8 +147,7 @@ impl ServerCertVerifier for Verifier {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let fitting = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-        if Certificate::parse(der)?.has_signed(fitting.flat_map(|(_, all)| *all), message, signed.signature())
-        {
+        if has_signed(&parse(der)?, fitting.flat_map(|(_, all)| *all), message, signed.signature()) {
             Ok(HandshakeSignatureValid::assertion())
         } else {
             Err(CertificateError::BadSignature.into())
@@ -164,7 +160,8 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature_with_raw_key(message, &Certificate::parse(der)?.key, signed, &self.algorithms)
+        let key = SubjectPublicKeyInfoDer::from(parse(der)?.tbs_certificate.subject_pki.raw);
+        verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -172,48 +169,17 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// A certificate whose signature and dates are well-formed.
-struct Certificate<'a> {
-    fields: Fields<'a>,
-    /// The bytes that the issuer has signed.
-    body: Vec<u8>,
-    signature: &'a [u8],
-    /// The first and last time, since 1970.
-    validity: [Duration; 2],
-    key: SubjectPublicKeyInfoDer<'static>,
+fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
+    parse_x509_certificate(der).map(|(_, certificate)| certificate).map_err(|_| CertificateError::BadEncoding)
 }
 
-impl<'a> Certificate<'a> {
-    fn parse(der: &'a [u8]) -> Result<Self, CertificateError> {
-        Self::decode(der).ok_or(CertificateError::BadEncoding)
-    }
-
-    fn decode(der: &'a [u8]) -> Option<Self> {
-        let fields = Fields::of(der)?;
-        Some(Self {
-            body: fields.body.to_der().ok()?,
-            signature: fields.signature.decode_as::<BitStringRef<'a>>().ok()?.as_bytes()?,
-            validity: [fields.validity[0]?, fields.validity[1]?],
-            key: fields.key.to_der().ok()?.into(),
-            fields,
-        })
-    }
-
-    fn common_name(&self) -> Option<&'a [u8]> {
-        self.fields.subject.decode_as::<Vec<AnyRef<'a>>>().ok()?.into_iter().find_map(|set| {
-            let [kind, value] = *Vec::<AnyRef<'a>>::from_der(set.value()).ok()?.first_chunk()?;
-            (kind.value() == COMMON_NAME.as_bytes()).then(|| value.value())
-        })
-    }
-
-    /// Whether this certificate's key has made the signature, with one of the algorithms.
-    fn has_signed<'b>(
-        &self,
-        mut algorithms: impl Iterator<Item = &'b &'static dyn SignatureVerificationAlgorithm>,
-        message: &[u8],
-        signature: &[u8],
-    ) -> bool {
-        RawPublicKeyEntity::try_from(&self.key)
-            .is_ok_and(|key| algorithms.any(|it| key.verify_signature(*it, message, signature).is_ok()))
-    }
+/// Whether the key of `signer` has made the signature, with one of the algorithms.
+fn has_signed<'a>(
+    signer: &X509Certificate<'_>,
+    mut algorithms: impl Iterator<Item = &'a &'static dyn SignatureVerificationAlgorithm>,
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    RawPublicKeyEntity::try_from(&SubjectPublicKeyInfoDer::from(signer.public_key().raw))
+        .is_ok_and(|key| algorithms.any(|it| key.verify_signature(*it, message, signature).is_ok()))
 }

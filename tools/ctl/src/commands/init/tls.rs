@@ -7,9 +7,6 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use haystack_input::certificate::Fields;
-use pkcs8::der::asn1::AnyRef;
-use pkcs8::der::{Decode as _, Tagged as _};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -19,6 +16,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use time::OffsetDateTime;
 use webpki::{EndEntityCert, KeyUsage};
+use x509_parser::extensions::GeneralName;
+use x509_parser::parse_x509_certificate;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::files::{self, CA_CERT, CA_KEY};
@@ -175,7 +174,10 @@ pub(super) fn has_names_of(new: &str, served: &str) -> bool {
 
 /// The first and last time of the first certificate in a PEM text, since 1970.
 fn validity(text: &str) -> Option<[Duration; 2]> {
-    let [first, last] = Fields::of(&CertificateDer::from_pem_slice(text.as_bytes()).ok()?)?.validity;
+    let der = CertificateDer::from_pem_slice(text.as_bytes()).ok()?;
+    let (_, certificate) = parse_x509_certificate(&der).ok()?;
+    let [first, last] = [certificate.validity.not_before, certificate.validity.not_after]
+        .map(|time| time.timestamp().try_into().ok().map(Duration::from_secs));
     Some([first?, last?])
 }
 
@@ -188,23 +190,19 @@ fn is_due(text: &str, now: Duration) -> bool {
 
 /// The host names and IP addresses of the first certificate in a PEM text (RFC 5280, section 4.2.1.6).
 fn names(text: &str) -> Option<Vec<String>> {
-    const SUBJECT_ALT_NAME: [u8; 3] = [0x55, 0x1d, 0x11];
-    const DNS_NAME: u32 = 2;
     let der = CertificateDer::from_pem_slice(text.as_bytes()).ok()?;
-    let fields: Vec<AnyRef<'_>> = Fields::of(&der)?.body.decode_as().ok()?;
-    let extensions = Vec::<Vec<AnyRef<'_>>>::from_der(fields.last()?.value()).ok()?;
-    let extension =
-        extensions.iter().find(|parts| parts.first().is_some_and(|id| id.value() == SUBJECT_ALT_NAME))?;
-    let name = |name: &AnyRef<'_>| match name.value() {
-        bytes if name.tag().number().value() == DNS_NAME => String::from_utf8(bytes.to_vec()).ok(),
-        bytes => {
+    let (_, certificate) = parse_x509_certificate(&der).ok()?;
+    let name = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
             let ip = <[u8; 4]>::try_from(bytes)
                 .map(IpAddr::from)
                 .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
             ip.ok().map(|ip| ip.to_string())
         }
+        _ => None,
     };
-    Vec::<AnyRef<'_>>::from_der(extension.last()?.value()).ok()?.iter().map(name).collect()
+    certificate.subject_alternative_name().ok()??.value.general_names.iter().map(name).collect()
 }
 
 /// The name follows from the key, so that an application can trust several clusters, and issuing needs only the key.
