@@ -34,10 +34,10 @@ fn calls_beyond_the_in_flight_limit_queue_and_complete_despite_1000_open_watches
             watchers.spawn(async move { watch.next().await.unwrap().unwrap().kind });
         }
         let increment = |client: Client| async move { client.incr("n", 1).await.unwrap() };
-        let mut values =
-            (0..1000).map(|_| increment(client.clone())).collect::<JoinSet<_>>().join_all().await;
+        // The last call waits for one disk sync per two calls before it, all within its own timeout.
+        let mut values = (0..50).map(|_| increment(client.clone())).collect::<JoinSet<_>>().join_all().await;
         values.sort_unstable();
-        assert!(values.into_iter().eq(1..=1000));
+        assert!(values.into_iter().eq(1..=50));
         client.put("go", "now").await.unwrap();
         let events = timeout(PATIENCE, watchers.join_all()).await.unwrap();
         assert_eq!(events, vec![EventKind::Put("now".into()); 1000]);
