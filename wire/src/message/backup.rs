@@ -16,8 +16,9 @@ use super::limits::KEY_LIMIT;
 use super::rows::{METADATA_BYTES_MAX, MarksGroups, Row, SUBKEY_BYTES_MAX, Type};
 use crate::ids::{LogIndex, NodeId, Version};
 
-/// How long a leader may delay deciding log entries after a [`Step::Hold`].
-pub const HOLD_MAX: Duration = Duration::from_millis(150);
+/// The longest that a leader delays deciding log entries after a [`Step::Hold`]. It chooses a lower limit if the hold
+/// quickly follows the attempt's first [`Step::Probe`].
+pub const HOLD_MAX: Duration = Duration::from_secs(2);
 /// A replica drops a frozen state that no request has named for this long.
 pub const IDLE_MAX: Duration = Duration::from_secs(30);
 
@@ -59,7 +60,7 @@ impl BackupRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Step {
-    /// Checks that the partition serves reads and would accept a `Hold`.
+    /// Checks that the partition serves reads and would accept a `Hold`. It also delays new large commits for a second.
     Probe,
     /// Freezes the state and pauses deciding log entries. Answered by [`BackupReply::Held`].
     Hold,

@@ -297,6 +297,12 @@ mutations! {
         OverlayDroppedEarly,
         /// A partition that has lost its frozen state freezes a newer one and continues.
         OnePartitionRetried,
+        /// A backup's write hold has the same limit at every round trip.
+        HoldLimitFixed,
+        /// The limit of a backup's write hold has no maximum.
+        HoldUnbounded,
+        /// Writes are not slowed for a backup whose old values fill their budget.
+        BackupUnpaced,
     }
     /// Mutations of the measures that keep large partitions available.
     LARGE {

@@ -14,13 +14,13 @@
 //! rows. `get` and `dump` read a large collection as a backup of one key, which needs no hold.
 
 mod mutations;
-
-use std::time::Duration;
+mod pacing;
+mod timer;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{LogIndex, NodeId, Slot};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::backup::{BackupReply, BackupRequest, HOLD_MAX, IDLE_MAX, Loss, Source, Step};
+use haystack_wire::message::backup::{BackupReply, BackupRequest, IDLE_MAX, Loss, Source, Step};
 use haystack_wire::message::client::Refusal;
 use haystack_wire::slot::SLOTS;
 
@@ -30,16 +30,12 @@ use super::replica::Replica;
 use super::transfer::Transfer;
 use crate::mutation::{mutate, mutated};
 use crate::store::Store;
+use pacing::{Pace, Reading};
+use timer::HoldTimer;
 
 /// The maximum number of backup attempts that a replica tracks. At the limit, a new attempt evicts an ended attempt, or
 /// is refused if none has ended.
 const ATTEMPTS_MAX: usize = 16;
-/// After a backup has paused writes, a cool-down follows that lasts this many times as long as the pause. Backups thus
-/// block writes at most a fifth of the time.
-const COOLDOWN_FACTOR: u32 = 4;
-/// A backup's probe is refused while the remaining cool-down is longer than this, since the hold that follows would be
-/// cut short.
-const COOLDOWN_LEFT_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -63,22 +59,22 @@ struct Attempt {
     state: State,
     /// The time of the last request for this attempt.
     used: Instant,
+    /// `None` for a single key. Any reader may freeze one, so that must not slow writes.
+    reading: Option<Reading>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Backups {
     attempts: Vec<Attempt>,
-    /// When the current hold began. Overlapping attempts share it.
-    held_since: Option<Instant>,
-    /// When the cool-down after earlier holds ends.
-    cooldown_end: Instant,
+    timer: HoldTimer,
+    pace: Pace,
     /// The bytes retained for backups at the last [`Self::take_growth`].
     last_bytes: u64,
 }
 
 impl Backups {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.attempts.iter().map(|attempt| attempt.used + IDLE_MAX).chain(self.hold_deadline()).min()
+        self.attempts.iter().map(|attempt| attempt.used + IDLE_MAX).chain(self.timer.poll_timeout()).min()
     }
 
     /// Invalidates all attempts: even if this replica leads again, another leader may have decided entries in between.
@@ -88,10 +84,14 @@ impl Backups {
         }
     }
 
-    fn hold_deadline(&self) -> Option<Instant> {
-        self.held_since.map(|since| {
-            since + HOLD_MAX.saturating_sub(self.cooldown_end.saturating_since(since) / COOLDOWN_FACTOR)
-        })
+    /// The bytes of log per second that this leader may append, if a backup imposes a limit.
+    pub(super) const fn write_rate(&self) -> Option<u64> {
+        self.pace.rate
+    }
+
+    /// Whether this replica has already frozen a state for the attempt.
+    pub(super) fn has_frozen(&self, id: u64) -> bool {
+        self.attempts.iter().any(|attempt| attempt.id == id)
     }
 
     fn running(&self) -> usize {
@@ -104,17 +104,13 @@ impl Backups {
 
     /// Ends the hold if it has timed out or no backup attempt needs it. Returns whether it ended.
     pub(super) fn end_hold(&mut self, now: Instant) -> bool {
-        let is_over = self.hold_deadline().is_some_and(|at| at <= now);
         let mut holders =
             self.attempts.iter_mut().filter(|attempt| attempt.state == State::Holding).peekable();
-        let Some(since) = self.held_since.take_if(|_| is_over || holders.peek().is_none()) else {
-            return false;
-        };
-        holders.for_each(|attempt| attempt.state = State::Expired);
-        let cooldown =
-            self.cooldown_end.saturating_since(since) + now.saturating_since(since) * COOLDOWN_FACTOR;
-        self.cooldown_end = now + cooldown.min(HOLD_MAX * COOLDOWN_FACTOR);
-        true
+        let has_ended = self.timer.end(now, holders.peek().is_some());
+        if has_ended {
+            holders.for_each(|attempt| attempt.state = State::Expired);
+        }
+        has_ended
     }
 
     pub(super) fn step(
@@ -133,7 +129,9 @@ impl Backups {
                 mutate!(cx.replica, OnePartitionRetried => return self.freeze_again(cx, transfer, request));
                 SOURCE_LOST
             }
-            (None, Step::Probe) => self.probe(cx, request.slots),
+            // A late repetition must not be refused because of its own hold, or the client would keep resending it.
+            (None, Step::Probe) if self.has_frozen(request.backup) => DONE,
+            (None, Step::Probe) => self.probe(cx, request),
             (None, Step::Hold | Step::HoldWithout(_) | Step::Freeze { .. }) => self.hold(cx, request),
             (None, Step::End) => {
                 self.end(cx.replica, transfer, request.backup, Loss::Source);
@@ -143,15 +141,15 @@ impl Backups {
         }
     }
 
-    fn probe(&self, cx: &mut Context<'_>, slots: SlotRange) -> Action {
-        let is_busy = self.running() == ATTEMPTS_MAX
-            || self.held_since.is_some()
-            || self.cooldown_end > cx.now + COOLDOWN_LEFT_MAX;
-        match check_current(cx.replica, slots) {
-            Err(refusal) => Action::Refuse(refusal),
-            Ok(()) if is_busy => Action::Refuse(Refusal::Overloaded),
-            Ok(()) => Action::Confirm,
+    fn probe(&mut self, cx: &Context<'_>, request: &BackupRequest) -> Action {
+        if let Err(refusal) = check_current(cx.replica, request.slots) {
+            return Action::Refuse(refusal);
         }
+        if self.running() == ATTEMPTS_MAX || self.timer.is_busy(cx.now) {
+            return Action::Refuse(Refusal::Overloaded);
+        }
+        self.timer.on_probe(cx.now, request.backup);
+        Action::Confirm
     }
 
     /// Freezes the keys that the request's step names.
@@ -176,6 +174,7 @@ impl Backups {
             self.attempts.sort_by_key(|attempt| (!matches!(attempt.state, State::Ended(_)), attempt.used));
             self.attempts.remove(0);
         }
+        let reading = only.is_none().then(|| Reading::new(cx.now, store.snapshot_bytes()));
         store.backups().begin(id, index, time);
         match step {
             Step::Freeze { key } => store.backups().restrict(id, key),
@@ -186,9 +185,10 @@ impl Backups {
         let is_alone = only.is_some() || slots == SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };
         let state =
             if is_alone || mutated!(cx.replica, ReleasedEarly) { State::Released } else { State::Holding };
-        self.attempts.push(Attempt { id, index, state, used: cx.now });
+        self.attempts.push(Attempt { id, index, state, used: cx.now, reading });
+        let probing = self.timer.take_probe(cx.now, id);
         if state == State::Holding {
-            self.held_since.get_or_insert(cx.now);
+            self.timer.begin(cx.now, probing, cx.replica);
             cx.replica.broadcast.hold_decisions(cx.now, true);
         }
         Action::Reply(BackupReply::Held(Source { node, index }))
@@ -210,6 +210,7 @@ impl Backups {
             return SOURCE_LOST;
         };
         attempt.used = cx.now;
+        attempt.reading.iter_mut().for_each(|reading| reading.advance(&request.step));
         let reply = match (&request.step, attempt.state) {
             (Step::End, _) => {
                 self.end(cx.replica, transfer, id, Loss::Source);
@@ -256,18 +257,21 @@ impl Backups {
 
     /// Drops the attempts whose clients have been silent for [`IDLE_MAX`].
     pub(super) fn expire(&mut self, now: Instant, store: &mut Store, transfer: &mut Transfer) {
+        self.timer.expire_probes(now);
         for idle in self.attempts.extract_if(.., |attempt| attempt.used + IDLE_MAX <= now) {
             transfer.free_later(store.backups().end(idle.id));
         }
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
-        self.attempts.is_empty()
+    pub(super) fn is_empty(&self) -> bool {
+        self.attempts.is_empty() && !self.timer.awaits_hold()
     }
 
     pub(super) fn take_growth(&mut self, store: Option<&Store>) -> u64 {
         let bytes = store.map_or(0, |store| store.overlays().backup_bytes());
-        bytes.saturating_sub(std::mem::replace(&mut self.last_bytes, bytes))
+        let growth = bytes.saturating_sub(std::mem::replace(&mut self.last_bytes, bytes));
+        self.pace.add_growth(growth);
+        growth
     }
 }
 

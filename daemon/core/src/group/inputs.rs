@@ -155,8 +155,13 @@ impl Group {
         sink: &mut Sink,
     ) -> Handled {
         let cx = &mut Context { now, replica: &mut self.replica, clock: &mut self.clock, sink };
+        // A late repetition freezes nothing, so it need not wait for large commits or delay them.
+        let is_new =
+            |request: &BackupRequest| !self.backups.as_ref().is_some_and(|it| it.has_frozen(request.backup));
         let action = match decode_whole(request, "backup request") {
-            Ok(request) if self.large.delays_backup(cx, &request) => Action::Refuse(Refusal::Overloaded),
+            Ok(request) if is_new(&request) && self.large.delays_backup(cx, &request) => {
+                Action::Refuse(Refusal::Overloaded)
+            }
             Ok(request) => self.backups.get_or_insert_default().step(cx, &mut self.transfer, &request),
             Err(_) => Action::Refuse(Refusal::Malformed),
         };

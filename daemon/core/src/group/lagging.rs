@@ -70,9 +70,10 @@ impl Group {
         }
     }
 
-    /// The bytes of log per second that this leader may append, if a lagging peer imposes a limit.
-    pub const fn write_rate(&self) -> Option<u64> {
-        self.write_rate
+    /// The bytes of log per second that this leader may append, if a lagging peer or a backup imposes a limit.
+    pub fn write_rate(&self) -> Option<u64> {
+        let for_backups = self.backups.as_ref().and_then(|backups| backups.write_rate());
+        self.write_rate.into_iter().chain(for_backups).min()
     }
 
     /// Whether this replica's snapshot work should run without pauses: writes are using up the budget of a snapshot that

@@ -13,7 +13,7 @@
 //! A voter in a less preferred zone than its leader's falls behind instead, while a majority keeps up without it. So does a
 //! learner, if that majority lies in better zones than its own. Their copies may then not finish until the writes ease.
 //!
-//! A backup never slows writes. It fails instead, if they overwrite more unread data than its budget holds.
+//! A backup slows writes by the same rule, with a budget of its own (`backups/pacing.rs`).
 
 use std::time::Duration;
 
@@ -31,9 +31,9 @@ use crate::mutation::mutated;
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// Writes are not limited for a copy that would take longer than this. The lowest rate spends the whole transfer budget
 /// in this time.
-const COPY_MAX: Duration = Duration::from_secs(512);
+pub(super) const COPY_MAX: Duration = Duration::from_secs(512);
 /// The assumed duration of a phase whose speed is not known yet.
-const PHASE_GUESS: Duration = Duration::from_secs(4);
+pub(super) const PHASE_GUESS: Duration = Duration::from_secs(4);
 /// The shortest period over which a peer's speed is measured.
 const SAMPLE: Duration = Duration::from_millis(200);
 /// A voter limits writes only if it could replicate the [`scale`] in this time: 8 MiB/s by default. A slower
@@ -261,7 +261,7 @@ fn scale(replica: &Replica) -> u64 {
     replica.broadcast.limits().tail_transfer.min(replica.broadcast.tails().transfer)
 }
 
-fn per_second(bytes: u64, time: Duration) -> u64 {
+pub(super) fn per_second(bytes: u64, time: Duration) -> u64 {
     bytes.saturating_mul(1000) / (time.as_millis() as u64).max(1)
 }
 

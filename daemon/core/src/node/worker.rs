@@ -129,8 +129,7 @@ pub(super) struct Worker {
     pub(super) shares: Shares,
     allowances: Allowances,
     pub(super) load: LoadMeter,
-    /// An upper bound on the bytes of the frozen states of backups.
-    backup_bytes: u64,
+    old_values: backups::OldValues,
     stats: Stats,
     pub(super) faults: Injector,
 }
@@ -173,7 +172,7 @@ impl Worker {
             quarantine: Quarantine::default(),
             integrity: Integrity::default(),
             load: LoadMeter::new(),
-            backup_bytes: 0,
+            old_values: backups::OldValues::default(),
             stats: Stats::default(),
         }
     }
@@ -467,7 +466,7 @@ impl Worker {
             self.long_writes.watch(now, group);
             self.snapshots.watch(now, group);
             if let growth @ 1.. = group.take_backup_growth() {
-                self.handle_backup_growth(growth);
+                self.handle_backup_growth(now, growth);
             }
             if has_drifted {
                 self.assign_budgets();
@@ -533,6 +532,7 @@ impl Worker {
         self.limiter.handle_tick(now);
         self.check_integrity(now);
         self.review_lags(now);
+        self.pace_backups(now);
         self.review_absences(now);
         self.check_storage(now, responds);
         self.review_roles(now);

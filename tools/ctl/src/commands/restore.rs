@@ -47,6 +47,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     }
     let start = now();
     let mut source = Source::open(&asked.file)?.rewindable()?;
+    source.warn_if_inconsistent()?;
     let name = source.name().to_owned();
     let not_begun = |failure: Failure| failure.prefixed(&format!("cannot restore {name}"));
     let prefix = asked.prefix.as_deref().unwrap_or_default().as_encoded_bytes();

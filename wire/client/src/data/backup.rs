@@ -34,6 +34,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const LONG_PAUSE: Duration = Duration::from_secs(4);
 /// A feature level that was just raised reaches all nodes within this time.
 const LEVEL_DELAY: Duration = Duration::from_millis(400);
+/// How often probes are repeated after a hold has expired. A leader delays large commits for a second after each probe.
+const REPROBE_PERIOD: Duration = Duration::from_millis(400);
+/// The maximum number of one partition's probes in flight. It covers the longest round trip that a hold can outlast.
+const PROBES_MAX: usize = 8;
 /// The maximum number of page reads and transaction lookups that are in flight or whose results the caller has not
 /// collected.
 const READS_MAX: usize = 4;
@@ -58,18 +62,21 @@ pub enum BackupOutput {
     Failed(BackupError),
 }
 
-/// Why a point-in-time backup failed. Unless the error is [`Self::Request`], an ordinary listing of the keys will
-/// probably still work.
+/// Why a point-in-time backup failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum BackupError {
     /// The client's key lacks the read or admin right.
-    #[error("it needs a key with the rights `r` and `a`, because it delays writes briefly")]
+    #[error(
+        "it needs a key with the rights `r` and `a`, because it delays writes. `haystackctl dump` needs only `r`"
+    )]
     Forbidden,
     /// The cluster is below feature level 4.
-    #[error("it needs feature level 4. Upgrade all nodes, then run `haystackctl upgrade finalize`")]
+    #[error(
+        "it needs feature level 4. Upgrade all nodes, then run `haystackctl upgrade finalize`. Until then, use `haystackctl dump`"
+    )]
     FeatureLevel,
-    /// A node ran out of memory for old values.
+    /// A node ran out of memory for old values, although it slowed writes.
     #[error(
         "keys were overwritten faster than they were read, until their old values filled an eighth of a node's \
          `memory_limit`. Back up at a quieter time or over a faster link, or raise the limit"
@@ -96,7 +103,10 @@ pub enum BackupError {
 enum Phase {
     /// The next attempt begins at this time.
     Waiting(Instant),
-    Probing,
+    Probing {
+        /// When to repeat the probes, if an earlier attempt was too slow.
+        repeat_at: Option<Instant>,
+    },
     Holding,
     Releasing,
     Reading {
@@ -126,6 +136,8 @@ struct Job {
 #[derive(Debug)]
 enum Subject {
     Partition,
+    /// None: the request is a repeated probe, whose reply does not matter.
+    Repetition,
     Locked(Vec<LockedKey>),
     Collection(Box<Collection>),
 }
@@ -135,6 +147,7 @@ impl Job {
     /// matters only if the partition is read again.
     const fn is_required(&self) -> bool {
         !matches!(self.request.step, Step::Renew { .. } | Step::End)
+            && !matches!(self.subject, Subject::Repetition)
     }
 }
 
@@ -240,9 +253,16 @@ impl Backup {
                     .collect();
                 match self.only.clone() {
                     Some(key) => self.enter(Phase::Holding, &Step::Freeze { key }),
-                    None => self.enter(Phase::Probing, &Step::Probe),
+                    None => {
+                        let was_slow = self.failures.contains(&BackupError::TooSlow);
+                        self.enter(
+                            Phase::Probing { repeat_at: was_slow.then(|| now + REPROBE_PERIOD) },
+                            &Step::Probe,
+                        );
+                    }
                 }
             }
+            Phase::Probing { repeat_at: Some(at) } if at <= now => self.repeat_probes(now),
             Phase::Reading { renew_at } if renew_at <= now => {
                 self.phase = Phase::Reading { renew_at: now + RENEW_PERIOD };
                 // Renewals must not pile up at a partition that does not answer.
@@ -284,6 +304,9 @@ impl Backup {
             }
             Err(Error::Refused(Refusal::Forbidden)) => Err(BackupError::Forbidden),
             Err(Error::Refused(Refusal::Malformed)) => Err(BackupError::FeatureLevel),
+            Err(Error::Refused(Refusal::Overloaded)) if !is_first && self.phase == Phase::Holding => {
+                Err(BackupError::TooSlow)
+            }
             Err(error) if !is_first && is_transient(&error) => Err(BackupError::Unstable),
             Err(error) => Err(BackupError::Request(slots, error)),
         };
@@ -299,6 +322,7 @@ impl Backup {
     pub const fn poll_timeout(&self) -> Option<Instant> {
         match (self.retry_at, self.phase) {
             (Some(at), _) | (_, Phase::Waiting(at) | Phase::Reading { renew_at: at }) => Some(at),
+            (_, Phase::Probing { repeat_at }) => repeat_at,
             _ => None,
         }
     }
@@ -321,6 +345,20 @@ impl Backup {
     /// Whether the backup is over and all its requests have ended.
     pub fn is_idle(&self) -> bool {
         self.phase == Phase::Over && self.urgent.is_empty() && self.in_flight.is_empty()
+    }
+
+    /// Keeps large commits back while a partition has yet to answer. A partition that began one after its probe would refuse
+    /// the hold until the other holds had expired. A first attempt does without this, because it would also delay large
+    /// commits for as long as a partition is unavailable.
+    fn repeat_probes(&mut self, now: Instant) {
+        self.phase = Phase::Probing { repeat_at: Some(now + REPROBE_PERIOD) };
+        let mut pending = vec![0; self.parts.len()];
+        for job in self.in_flight.values().chain(&self.urgent).filter(|job| job.request.step == Step::Probe) {
+            pending[job.part] += 1;
+        }
+        for part in (0..self.parts.len()).filter(|part| pending[*part] < PROBES_MAX) {
+            self.push(part, Step::Probe, Subject::Repetition);
+        }
     }
 
     fn on_reply(
@@ -442,7 +480,7 @@ impl Backup {
     /// Moves to the next phase, once all partitions have completed the current one.
     fn advance(&mut self, now: Instant) {
         match self.phase {
-            Phase::Probing => self.enter(Phase::Holding, &self.hold.clone()),
+            Phase::Probing { .. } => self.enter(Phase::Holding, &self.hold.clone()),
             // This is the backup's point in time: all partitions have frozen their state. Each reply to `Release` will
             // confirm that the partition's writes were still paused.
             Phase::Holding => self.enter(Phase::Releasing, &Step::Release),

@@ -12,7 +12,7 @@
 //! | Waiting writes and forwarded commands | Clients retry |
 //! | Pieces of snapshots | The copy waits |
 //! | A checkpoint's old values | The log pauses, so that the checkpoint catches up |
-//! | Backups' old values | The largest backup starts again |
+//! | Backups' old values | Leaders slow writes from half of it. Beyond it, the largest backup starts again |
 //! | Feeds of published messages | Publishers wait |
 //! | *History*: log tails, and snapshots' old values | The longest tails are cut, and the peers that needed them get snapshots |
 //!
