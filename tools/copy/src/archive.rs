@@ -222,8 +222,8 @@ impl<R: Read> Reader<R> {
     }
 
     /// Whether the first block marks a point-in-time backup. The rest of the file is not verified.
-    pub(crate) fn starts_consistent(mut self) -> bool {
-        self.next().is_ok() && self.is_consistent
+    pub(crate) fn starts_consistent(mut self) -> Result<bool, Defect> {
+        self.next().map(|_| self.is_consistent)
     }
 
     /// Reads the next block. Must not be called after the end or an error.

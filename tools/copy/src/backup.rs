@@ -5,28 +5,23 @@ mod destination;
 mod signals;
 pub(super) mod source;
 
-use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Seek as _, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use haystack_client::{ClusterId, Connection, Error, PartitionMap, Refusal, SlotRange};
+use haystack_client::{ClusterId, Connection, Error, PartitionMap, SlotRange};
 use haystack_status::events::time;
-use haystack_wire::database::DRAFT_PREFIX;
 use haystack_wire::message::caches::CacheRules;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use super::archive::{Header, Summary, Totals};
 use super::archive::{Item, Reader, Writer};
-use super::collections::reader::ReadError;
 use super::lines::Record;
-use super::walk::{Order, Pages as _, Walk, slots_of};
 use crate::clock::unix_ms;
-use crate::context::{Context, say};
+use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::meter::Meter;
 use crate::{output, units};
 use consistent::Stop;
 use destination::Destination;
@@ -37,8 +32,6 @@ pub use source::{DATA, Source};
 pub struct Backup {
     /// The destination, or `-` for standard output.
     pub file: PathBuf,
-    /// Whether to fail if a point-in-time copy is impossible.
-    pub consistent: bool,
     /// Whether to replace the file whatever it holds.
     pub force: bool,
     /// The caches to leave out.
@@ -86,8 +79,7 @@ pub fn take(asked: &Backup, signals: &Signals, context: &Context) -> Result<(Sum
     Ok((summary, name))
 }
 
-/// Writes a point-in-time backup if possible. Otherwise falls back to a page-by-page copy, unless `--consistent` was
-/// given.
+/// Writes a point-in-time backup to the destination, which stays uncommitted.
 fn fill(job: Job<'_>, destination: &mut Destination) -> Result<Summary, Failure> {
     let Job { asked, context, .. } = job;
     let connection = &mut context.open()?;
@@ -99,30 +91,12 @@ fn fill(job: Job<'_>, destination: &mut Destination) -> Result<Summary, Failure>
         Some(temporary) => consistent::write(job, connection, temporary.as_file()),
         None => spool(job, connection, destination.writer()),
     };
-    let reason = match result {
-        Ok(summary) => return Ok(summary),
-        Err(Stop::Failed(failure)) => return Err(failure),
-        Err(Stop::Unwritable(error)) => return Err(cannot_write(error)),
-        Err(Stop::Prevented(reason)) => format!("cannot take a consistent backup: {reason}"),
-    };
-    // Try a read to find out whether the key lacks the `r` right, without which the fallback would fail too. The
-    // backup's own refusal does not say which right is missing. The name is reserved, so no cached key is used.
-    if let Err(error @ Error::Refused(Refusal::Forbidden)) = connection.get(DRAFT_PREFIX) {
-        return Err(context.failure(&error, false).prefixed("a backup needs a key with the `r` right"));
-    }
-    if asked.consistent {
-        return Err(Failure::new(Exit::Refused, reason));
-    }
-    let is_downgrade =
-        destination.temporary().is_some() && open_backup(&asked.file).is_some_and(Reader::starts_consistent);
-    let loss = if is_downgrade { ", which REPLACES an earlier consistent backup" } else { "" };
-    say(&format!(
-        "warning: {reason}. Continuing without a common instant{loss}; pass --consistent to fail instead"
-    ));
-    if let Some(temporary) = destination.temporary() {
-        consistent::clear(temporary.as_file()).map_err(cannot_write)?;
-    }
-    copy(job, connection, destination.writer())
+    result.map_err(|stop| match stop {
+        Stop::Failed(failure) => failure,
+        Stop::Unwritable(error) => {
+            Failure::usage(format!("cannot write: {error}. Check the destination and its free space"))
+        }
+    })
 }
 
 /// Writes a point-in-time backup to a temporary file, and then copies it to the stream. A failed attempt must be
@@ -130,10 +104,10 @@ fn fill(job: Job<'_>, destination: &mut Destination) -> Result<Summary, Failure>
 fn spool(job: Job<'_>, connection: &mut Connection, out: &mut dyn Write) -> Result<Summary, Stop> {
     let no_room = |error| {
         let directory = std::env::temp_dir();
-        Stop::Prevented(format!(
+        Stop::Failed(Failure::usage(format!(
             "cannot buffer it in {}: {error}. Name a file instead, or set TMPDIR",
             directory.display()
-        ))
+        )))
     };
     let mut file = tempfile::tempfile().map_err(no_room)?;
     let summary = match consistent::write(job, connection, &file) {
@@ -176,37 +150,8 @@ fn check_replaceable(file: &Path, cluster: ClusterId) -> Result<(), Failure> {
     Err(Failure::usage(format!("{what}. Choose another name, or pass --force to replace it")))
 }
 
-/// Writes a backup that is not a point-in-time copy: each page is a separate linearizable read.
-fn copy(job: Job<'_>, connection: &mut Connection, out: &mut dyn Write) -> Result<Summary, Failure> {
-    let Job { signals, context, .. } = job;
-    let map = connection.map().map_err(|error| context.failure(&error, false))?;
-    let mut writer = Writer::new(out, header(&map)).map_err(cannot_write)?;
-    // Interleaved pages let a restore keep all partitions busy.
-    let mut walk = Walk::new(&slots_of(&map), Order::Interleaved);
-    let mut scanned = Vec::new();
-    let mut meter = Meter::new();
-    while let Some((slots, page)) =
-        walk.next(connection).map_err(|(slots, error)| unreadable(slots, &error, context))?
-    {
-        signals.check()?;
-        scanned.extend((!page.more).then_some(slots));
-        let add = &mut |record: Record, _| job.add(&mut writer, &record);
-        connection.expand(page, add).map_err(|error| match error {
-            ReadError::Cluster(error) => unreadable(slots, &error, context),
-            ReadError::Output(error) => cannot_write(error),
-        })?;
-        meter.show(|| format!("backed up {} so far", describe(writer.totals())));
-    }
-    check_history(&map, connection, context)?;
-    writer.finish(scanned).map_err(cannot_write)
-}
-
 fn header(map: &PartitionMap) -> Header {
     Header { cluster: map.cluster, history: map.newest_history(), created_ms: unix_ms() }
-}
-
-fn cannot_write(error: impl Display) -> Failure {
-    Failure::usage(format!("cannot write: {error}. Check the destination and its free space"))
 }
 
 fn unreadable(SlotRange { first, last }: SlotRange, error: &Error, context: &Context) -> Failure {

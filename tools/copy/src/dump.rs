@@ -13,7 +13,7 @@ use haystack_wire::message::data::{Item, Listed, TypedEntry};
 
 use super::collections::reader::ReadError;
 use super::lines::{self, DumpWriter, Naming, Record};
-use super::walk::{Order, Page, Pages, Walk, slots_of};
+use super::walk::{Page, Pages, Walk, slots_of};
 use crate::clock::now;
 use crate::context::{Context, say, warn_of_glob};
 use crate::failure::{Exit, Failure};
@@ -188,7 +188,7 @@ fn write_all(
     tally: &mut Tally,
     mut progress: impl FnMut(&Tally),
 ) -> Result<(), Ended> {
-    let mut walk = Walk::new(parts, Order::Sequential);
+    let mut walk = Walk::new(parts);
     while let Some((slots, page)) = walk.next(pages).map_err(|(slots, error)| Ended::Cluster(slots, error))? {
         let is_last = !page.more;
         output.write_page(pages, page, tally).map_err(|error| match error {

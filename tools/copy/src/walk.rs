@@ -1,4 +1,4 @@
-//! Reads every key once, page by page, for `dump` and `backup`.
+//! Reads every key once, page by page, for `dump`.
 //!
 //! Each page is one linearizable read, so a key appears with its value at the time of its page. If a partition splits,
 //! both halves continue from the same key. Each collection is read after its page, at an instant of its own.
@@ -54,7 +54,7 @@ pub(super) trait Pages {
 
 impl Pages for Connection {
     fn page(&mut self, slots: SlotRange, mut after: Option<Bytes>) -> Result<Page, Error> {
-        // Dumps and backups work at every feature level. The previous release refuses typed listings below level 4, and
+        // Dumps work at every feature level. The previous release refuses typed listings below level 4, and
         // all listings below level 3. Every page tries the newest query first, since the level may be raised meanwhile.
         let queries: [&dyn Fn(Option<Bytes>) -> Query; 2] = [
             &|after| Query::ListTyped { slots, prefix: Bytes::new(), after, limit: PAGE_BYTES, values: true },
@@ -98,25 +98,15 @@ pub(super) fn slots_of(map: &PartitionMap) -> Vec<SlotRange> {
     map.partitions.iter().map(|partition| partition.slots()).collect()
 }
 
-/// The order of the pages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Order {
-    /// One partition after the other.
-    Sequential,
-    /// One page of each partition in turn.
-    Interleaved,
-}
-
-/// The state of a scan over all partitions.
+/// The state of a scan that reads one partition after the other.
 pub(super) struct Walk {
     /// The unfinished slot ranges, each with the last key read from it.
     left: VecDeque<(SlotRange, Option<Bytes>)>,
-    order: Order,
 }
 
 impl Walk {
-    pub(super) fn new(partitions: &[SlotRange], order: Order) -> Self {
-        Self { left: partitions.iter().map(|slots| (*slots, None)).collect(), order }
+    pub(super) fn new(partitions: &[SlotRange]) -> Self {
+        Self { left: partitions.iter().map(|slots| (*slots, None)).collect() }
     }
 
     /// Reads the next page, and returns it with its partition's slots. A page without `more` is the partition's last.
@@ -143,11 +133,7 @@ impl Walk {
                 // An empty page with `more` is an error: retrying would loop forever, and stopping would skip keys.
                 let (last, _) = page.records.last().ok_or_else(|| failed(empty_page()))?;
                 // Copy the key, so that it does not keep its whole page in memory.
-                let rest = (slots, Some(Bytes::copy_from_slice(&last.key)));
-                match self.order {
-                    Order::Sequential => self.left.push_front(rest),
-                    Order::Interleaved => self.left.push_back(rest),
-                }
+                self.left.push_front((slots, Some(Bytes::copy_from_slice(&last.key))));
             }
             return Ok(Some((slots, page)));
         }

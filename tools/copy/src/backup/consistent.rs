@@ -12,17 +12,15 @@ use super::{Job, check_history, describe, header, unreadable};
 use crate::archive::{Summary, Writer};
 use crate::collections::frozen::Driver;
 use crate::context::say;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::lines::Record;
 use crate::meter::Meter;
 
 /// How long interrupted attempts are retried: long enough to outlast a series of splits or moves.
 const RETRY_PERIOD: Duration = Duration::from_secs(90);
 
-/// Why no point-in-time backup was written.
+/// Why no backup was written.
 pub(super) enum Stop {
-    /// A point-in-time backup is impossible for this reason, but a page-by-page copy may still work.
-    Prevented(String),
     Unwritable(io::Error),
     Failed(Failure),
 }
@@ -40,7 +38,7 @@ impl From<io::Error> for Stop {
 }
 
 /// Empties a file for another attempt.
-pub(super) fn clear(mut file: &File) -> io::Result<()> {
+fn clear(mut file: &File) -> io::Result<()> {
     file.set_len(0)?;
     file.rewind()
 }
@@ -93,7 +91,9 @@ pub(super) fn write(job: Job<'_>, connection: &mut Connection, file: &File) -> R
             }
             Some(BackupOutput::Failed(error)) => {
                 check_history(&first_map, driver.connection, context)?;
-                return Err(Stop::Prevented(error.to_string()));
+                return Err(
+                    Failure::new(Exit::Refused, format!("cannot take a consistent backup: {error}")).into()
+                );
             }
         }
     }

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use super::describe;
 use crate::archive::{Defect, Header, Item, Reader, Summary};
+use crate::context::say;
 use crate::failure::Failure;
 use crate::lines::Record;
 use crate::meter::Meter;
@@ -79,6 +80,19 @@ impl Source {
     pub fn header(&self) -> Result<Header, Failure> {
         let peeked = self.reread().and_then(|reader| Ok((&self.file).rewind().map(|()| reader.header)?));
         peeked.map_err(|defect| unusable(&self.name, &defect))
+    }
+
+    /// Warns if a [rewindable](Self::rewindable) backup is a page-by-page copy, as releases before 0.7.0 could write.
+    pub fn warn_if_inconsistent(&self) -> Result<(), Failure> {
+        // A damaged file gets no warning, since its verification will fail.
+        if self.reread().and_then(Reader::starts_consistent).is_ok_and(|is_consistent| !is_consistent) {
+            say(&format!(
+                "warning: {} is NOT consistent: an earlier release took it without a common instant, so it may hold parts of \
+                 transactions",
+                self.name
+            ));
+        }
+        (&self.file).rewind().map_err(|error| unusable(&self.name, &error.into()))
     }
 
     /// Reads a [rewindable](Self::rewindable) backup again.

@@ -137,28 +137,6 @@ fn no_key_is_skipped_or_repeated_when_partitions_split_during_a_dump() {
 }
 
 #[test]
-fn an_interleaved_walk_reads_every_key_and_slot_once_across_splits() {
-    let mut store = store(2);
-    let mut walk = Walk::new(&store.parts, Order::Interleaved);
-    let mut keys = Vec::new();
-    let mut pages = Vec::new();
-    let mut scanned = Vec::new();
-    while let Some((slots, page)) = walk.next(&mut |asked| store.answer(asked)).unwrap() {
-        pages.push(slots);
-        keys.extend(page.records.into_iter().map(|(record, _)| record.key));
-        scanned.extend((!page.more).then_some(slots));
-        if [10, 31, 32].contains(&pages.len()) {
-            store.split(Slot(400 * pages.len() as u16));
-        }
-    }
-    assert!(pages[0] != pages[1] && pages[0] == pages[2], "{pages:?}");
-    keys.sort();
-    assert!(keys.iter().eq(store.data.keys()));
-    scanned.sort_by_key(|slots| slots.first);
-    assert_eq!((scanned.len(), scanned), (5, store.parts));
-}
-
-#[test]
 fn a_dump_fails_if_a_new_partition_extends_beyond_the_slot_range_being_read() {
     let mut store = store(2);
     let parts = store.parts.clone();

@@ -9,9 +9,8 @@ use super::Options;
 
 const HELP: &str = "CONSISTENCY:
     A backup holds all keys as they were at one instant, with whole transactions. That needs a key
-    with the rights `r` and `a`, and delays writes for about one round trip. Attempts that splits, moves or failures
-    interrupt are retried for 90 s. If a consistent backup is not possible, `backup` warns and reads the keys page by
-    page, without a common instant
+    with the rights `r` and `a`. Writes pause for about one round trip, and slow down if they outrun the backup.
+    Attempts that splits, moves or failures interrupt are retried for 90 s. A backup that fails replaces nothing
 
 STREAMS:
     A backup to standard output, a pipe or a device is first collected in an unnamed file in $TMPDIR (default /tmp),
@@ -34,7 +33,7 @@ pub(crate) struct Backup {
     /// /etc/haystack/backup.conf, and the backup includes all files in its directory
     #[structopt(long, conflicts_with = "verify")]
     pub(crate) scheduled: bool,
-    /// Fail unless the backup is a point-in-time copy; also with --verify
+    /// With --verify, fail unless the backup is a point-in-time copy, as every new one is
     #[structopt(long)]
     pub(crate) consistent: bool,
     /// Replace FILE even if it is not an earlier backup of this cluster, or if it has keys and the cluster has none. With
@@ -54,11 +53,6 @@ impl Backup {
 
 impl From<&Backup> for haystack_copy::backup::Backup {
     fn from(asked: &Backup) -> Self {
-        Self {
-            file: asked.file.clone(),
-            consistent: asked.consistent,
-            force: asked.force,
-            omitted: CacheRules::default(),
-        }
+        Self { file: asked.file.clone(), force: asked.force, omitted: CacheRules::default() }
     }
 }

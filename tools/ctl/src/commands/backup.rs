@@ -54,7 +54,7 @@ fn check(asked: &Backup) -> Result<(Summary, String), Failure> {
         (source.verify(|_| {})?, source.name().to_owned())
     };
     if asked.consistent && !summary.is_consistent {
-        let remedy = "Take another backup with --consistent";
+        let remedy = "Take another backup with this release";
         return Err(Failure::new(Exit::Refused, format!("{name} is intact, but {NOT_CONSISTENT}. {remedy}")));
     }
     Ok((summary, name))
