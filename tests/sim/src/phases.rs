@@ -14,6 +14,7 @@
 
 pub(crate) mod bootstrap;
 mod deadlines;
+pub(crate) mod distant_backup;
 mod leases;
 mod membership;
 pub(crate) mod placement;
@@ -69,9 +70,14 @@ pub(crate) fn run_phases(sim: &mut Cluster, until: u64) -> Check {
     }
     core_recovers(sim)?;
     all_recover(sim)?;
-    let Some(gateways) = sim.world.scenario.redis else { return settle_operations(sim) };
-    settle_gateways(sim)?;
-    if gateways.further_clients > 0 { settle_operations(sim) } else { Ok(()) }
+    if let Some(gateways) = sim.world.scenario.redis {
+        settle_gateways(sim)?;
+        if gateways.further_clients == 0 {
+            return Ok(());
+        }
+    }
+    settle_operations(sim)?;
+    distant_backup::back_up_from_afar(sim)
 }
 
 /// Starts the durable daemons that are down, and waits for them.

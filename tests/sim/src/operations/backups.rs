@@ -1,13 +1,14 @@
 //! A workload that takes point-in-time backups while the other workloads run, and its checker.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::Error;
 use haystack_client::core::data::{Answer, Backup, BackupError, BackupOutput, Request, Tag};
+use haystack_kit::Ppm;
 use haystack_wire::Instant;
 use haystack_wire::layout::part::Part;
 use haystack_wire::message::backup::BackupRequest;
@@ -26,6 +27,9 @@ use crate::scenario::{MILLIS, SECONDS};
 
 /// The time to live of restored keys that have one. None expires before it is compared.
 const RESTORED_TTL_MS: u64 = 3_600_000;
+
+/// The share of backups whose client is far away, in parts per million.
+const DISTANT: Ppm = 250_000;
 
 /// A complete backup.
 #[derive(Debug, Default)]
@@ -112,6 +116,8 @@ pub(crate) struct Gate {
     /// replies.
     pub(crate) loses_answers: bool,
     pub(crate) waiting: Vec<(Tag, Request)>,
+    /// Nanoseconds by which each reply is delayed, as if the client were far away.
+    pub(crate) lag: u64,
 }
 
 struct Gated {
@@ -119,13 +125,24 @@ struct Gated {
     gate: Rc<RefCell<Gate>>,
     /// Requests whose answers will be lost.
     doomed: BTreeMap<Tag, Request>,
+    /// Outcomes that the gate's lag delays, with the times at which they are due.
+    delayed: VecDeque<(Instant, Tag, Result<Answer, Error>)>,
     polled: Instant,
+}
+
+impl Gated {
+    fn poll_output(&mut self, now: Instant) -> Option<BackupOutput> {
+        while let Some((_, tag, outcome)) = self.delayed.pop_front_if(|(due, ..)| *due <= now) {
+            self.backup.handle_outcome(tag, outcome, now);
+        }
+        self.backup.poll_output()
+    }
 }
 
 impl Machine for Gated {
     fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(Tag, Request)> {
         self.polled = now;
-        let Gate { filter, loses_answers, waiting } = &mut *self.gate.borrow_mut();
+        let Gate { filter, loses_answers, waiting, .. } = &mut *self.gate.borrow_mut();
         let Some(filter) = filter else {
             return waiting.pop().or_else(|| self.backup.poll_request(map, now));
         };
@@ -143,13 +160,17 @@ impl Machine for Gated {
     fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
         match self.doomed.remove(&tag) {
             Some(request) => self.gate.borrow_mut().waiting.push((tag, request)),
-            None => self.backup.handle_outcome(tag, outcome, now),
+            None => {
+                self.delayed.push_back((now + Duration::from_nanos(self.gate.borrow().lag), tag, outcome))
+            }
         }
     }
 
     fn poll_timeout(&self) -> Option<Instant> {
         let is_open = self.gate.borrow().waiting.is_empty();
-        if is_open { self.backup.poll_timeout() } else { Some(self.polled + Duration::from_millis(2)) }
+        let own =
+            if is_open { self.backup.poll_timeout() } else { Some(self.polled + Duration::from_millis(2)) };
+        own.into_iter().chain(self.delayed.front().map(|(due, ..)| *due)).min()
     }
 }
 
@@ -157,10 +178,13 @@ pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
         let page_bytes = io.dice.magnitude(256, 16 << 10);
         let pause = io.dice.magnitude(MILLIS / 10, 50 * MILLIS);
-        match take(&mut io, page_bytes as u32, pause, Rc::default()).await? {
+        let lag = if io.dice.chance(DISTANT) { io.dice.range(150 * MILLIS, 800 * MILLIS) } else { 0 };
+        let gate = Rc::new(RefCell::new(Gate { lag, ..Gate::default() }));
+        // Faults may make a backup fail, but whatever it completes is checked. A healed cluster must complete one.
+        match take(&mut io, page_bytes as u32, pause, gate).await? {
             Ok(()) => {}
             Err(BackupError::Request(..)) => io.count("backups_unavailable"),
-            Err(_) => io.count("backups_prevented"),
+            Err(_) => io.count("backups_failed"),
         }
         io.sleep(SECONDS).await;
     }
@@ -175,10 +199,16 @@ pub(crate) async fn take(
     gate: Rc<RefCell<Gate>>,
 ) -> Result<Result<(), BackupError>, Violation> {
     let backup = Backup::new(io.unique() << 32, page_bytes);
-    let mut driver = Driver::new(Gated { backup, gate, doomed: BTreeMap::new(), polled: io.local() });
+    let (doomed, delayed) = Default::default();
+    let mut driver = Driver::new(Gated { backup, gate, doomed, delayed, polled: io.local() });
+    let is_workload = io.is_active();
     let mut file = File { start: io.now(), ..File::default() };
     let result = loop {
-        match driver.machine.backup.poll_output() {
+        // With tiny pages, a distant client would outlast the run.
+        if is_workload && !io.is_active() {
+            driver.machine.gate.borrow_mut().lag = 0;
+        }
+        match driver.machine.poll_output(io.local()) {
             None => driver.step(io, u64::MAX).await,
             Some(BackupOutput::Begin) => {
                 file = File {
@@ -219,6 +249,8 @@ pub(crate) async fn take(
     };
     while !driver.machine.backup.is_idle() {
         driver.step(io, u64::MAX).await;
+        let output = driver.machine.poll_output(io.local());
+        ensure!(output.is_none(), Integrity, "a backup that has ended yields {output:?}");
     }
     Ok(result)
 }

@@ -39,18 +39,23 @@ pub(crate) fn transfer(io: &Io, payer: &Bytes, payees: &[Bytes], amount: i64) ->
 
 pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
-        let mut accounts: Vec<Bytes> = (0..ACCOUNTS).map(account).collect();
-        io.dice.shuffle(&mut accounts);
-        let payees = io.dice.range(1, 2) as usize;
-        let amount = io.dice.range(1, 40).cast_signed();
-        let transaction = match io.dice.below(8) {
-            0 | 1 => audit(),
-            2 => calls::all([op(&accounts[0], Action::Get)]),
-            _ => transfer(&io, &accounts[0], &accounts[1..=payees], amount),
-        };
-        io.run(Bank, transaction).await?;
+        act(&mut io).await?;
     }
     Ok(())
+}
+
+/// Runs a random transfer or read.
+pub(crate) async fn act(io: &mut Io) -> Check {
+    let mut accounts: Vec<Bytes> = (0..ACCOUNTS).map(account).collect();
+    io.dice.shuffle(&mut accounts);
+    let payees = io.dice.range(1, 2) as usize;
+    let amount = io.dice.range(1, 40).cast_signed();
+    let transaction = match io.dice.below(8) {
+        0 | 1 => audit(),
+        2 => calls::all([op(&accounts[0], Action::Get)]),
+        _ => transfer(io, &accounts[0], &accounts[1..=payees], amount),
+    };
+    io.run(Bank, transaction).await.map(drop)
 }
 
 /// Checks that no account exceeds its overdraft limit, and that every audit's balances sum to 0.

@@ -16,7 +16,7 @@ use crate::world::World;
 use crate::world::host::Process;
 
 /// The time within which tasks must end and watchers must catch up in a healed cluster.
-const IDLE_WITHIN: u64 = 60 * SECONDS;
+pub(super) const IDLE_WITHIN: u64 = 60 * SECONDS;
 
 /// Extra time allowed for recovering a timed-out lock or freeing an expired key. It far exceeds a tick period.
 const SLACK: u64 = 20 * SECONDS;

@@ -63,6 +63,7 @@ fn expiry_transaction_watch_and_lock_workloads_pass_their_checks_under_faults() 
         "watches_resumed",
         "locks_acquired",
         "backups",
+        "distant_backups",
         "large_commits",
         "large_cuts",
     ] {

@@ -1,18 +1,25 @@
 //! Directed schedules for backups. The first client transfers money, and the second takes the backup.
 
-use std::cell::RefCell;
+#[cfg(test)]
+mod distance;
+
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use bytes::Bytes;
 use haystack_core::mutation::Mutations;
 use haystack_kit::LinkFault;
-use haystack_wire::message::backup::{BackupRequest, Step};
+use haystack_wire::message::backup::{BackupRequest, HOLD_MAX, Step};
 use haystack_wire::slot::slot_of;
 
-use super::{Transfer, await_idle, decisions, has_locks, scenario, spawn, step_until};
+use super::{Transfer, await_idle, decisions, has_locks, scenario, spawn, step_until, transact};
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
+use crate::lab;
 use crate::operations::backups::{self, Gate};
-use crate::phases::workloads::check_operations;
+use crate::operations::calls::{self, Outcome, op};
+use crate::phases::workloads::{are_users_idle, check_operations};
+use crate::scenario::operations::Workload;
 use crate::scenario::{MILLIS, SECONDS};
 
 /// The index of the participant partition's account in [`Transfer::accounts`].
@@ -152,25 +159,86 @@ pub(crate) fn a_backup_source_that_dies(mutations: Mutations) -> Check {
     })
 }
 
+/// A client whose probes were very slow dies while one partition holds its writes.
+pub(crate) fn a_distant_client_that_dies_while_holding(mutations: Mutations) -> Check {
+    let mut transfer = Transfer::start(mutations)?;
+    transfer.stop_at(Gate { lag: 3 * SECONDS, ..transfer.gate(Step::Hold, HOME) })?;
+    transfer.sim.world.kill(transfer.sim.world.clients().start + 1);
+    let start = transfer.sim.world.now();
+    transfer.complete()?;
+    let took = transfer.sim.world.now() - start;
+    ensure!(took > SECONDS, Live, "the hold does not allow for the slow probes");
+    ensure!(took < HOLD_MAX.as_nanos() as u64 + SECONDS, Progress, "a transfer has waited for {took} ns");
+    Ok(())
+}
+
+/// Clients overwrite keys three times as fast as a backup reads them. The store is five times as large as the budget for old
+/// values.
+pub(crate) fn a_backup_that_writes_outrun(mutations: Mutations) -> Check {
+    const KEYS: u64 = 160;
+    const VALUE_BYTES: u32 = 4096;
+    const PAUSE: u64 = 20 * MILLIS;
+    let mut scenario = scenario(2, mutations);
+    scenario.shape.founders = 1;
+    scenario.shape.degree = 1;
+    scenario.storage = None;
+    scenario.memory_limit = Some(1 << 20);
+    // This scales the lowest write rate down like the store.
+    scenario.limits.tail_transfer = 256 << 10;
+    let sim = &mut lab::start(0, scenario, mutations)?;
+    let put = |number: u64| {
+        calls::all([op(&Bytes::from(format!("m/{number}")), calls::put(vec![0; VALUE_BYTES as usize]))])
+    };
+    (0..KEYS).try_for_each(|number| transact(sim, 0, Workload::Mixed, put(number)))?;
+    let is_over = Rc::new(Cell::new(false));
+    for _ in 0..3 {
+        let is_over = Rc::clone(&is_over);
+        spawn(sim, 0, move |mut io| async move {
+            while !is_over.get() {
+                let start = io.now();
+                let write = put(io.dice.below(KEYS));
+                let outcome = io.run(Workload::Mixed, write).await?;
+                let took = io.now() - start;
+                ensure!(
+                    matches!(outcome, Outcome::Done(_)) && took < 2 * SECONDS,
+                    Progress,
+                    "a write ends in {outcome:?} after {took} ns"
+                );
+                io.sleep(PAUSE).await;
+            }
+            Ok(())
+        });
+    }
+    spawn(sim, 1, |mut io| async move {
+        let result = backups::take(&mut io, VALUE_BYTES, PAUSE, Rc::default()).await?;
+        is_over.set(true);
+        ensure!(result.is_ok(), Progress, "the backup fails: {result:?}");
+        Ok(())
+    });
+    sim.await_state("the backup and the writes end", are_users_idle)?;
+    let attempts = sim.world.record.observed.borrow().backups[0].attempts;
+    ensure!(attempts == 1, Progress, "the backup took {attempts} attempts");
+    sim.pass(SECONDS)?;
+    let is_paced = sim.world.nodes().any(|(_, node)| node.groups().any(|group| group.write_rate().is_some()));
+    ensure!(!is_paced, Progress, "writes are still slowed after the backup");
+    check_operations(&sim.world)
+}
+
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use haystack_core::group::Group;
     use haystack_wire::message::backup::IDLE_MAX;
     use haystack_wire::message::plan::Order;
 
     use super::*;
-    use crate::lab::operations::transact;
     use crate::lab::submit_order;
-    use crate::operations::calls::{self, op};
     use crate::phases::workloads::has_backups;
     use crate::quorum::has_leaders;
-    use crate::scenario::operations::Workload;
     use crate::world::World;
 
     const IDLE: u64 = IDLE_MAX.as_nanos() as u64;
 
-    fn is_held(world: &World) -> bool {
+    pub(super) fn is_held(world: &World) -> bool {
         world.nodes().any(|(_, node)| node.groups().any(|group| group.broadcast().is_holding()))
     }
 
