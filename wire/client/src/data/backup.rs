@@ -84,8 +84,8 @@ pub enum BackupError {
     WriteRate,
     /// A partition resumed writes on a timeout, before the client told it to.
     #[error(
-        "the partitions did not all answer within the {HOLD_MAX:?} for which writes may wait. Back up from a host near \
-         the cluster, or at a quieter time"
+        "the partitions did not all answer in the time for which writes may wait, which is at most {HOLD_MAX:?}. Back \
+         up from a host near the cluster, or at a quieter time"
     )]
     TooSlow,
     /// The replicas that held the frozen state kept failing.
@@ -254,11 +254,8 @@ impl Backup {
                 match self.only.clone() {
                     Some(key) => self.enter(Phase::Holding, &Step::Freeze { key }),
                     None => {
-                        let was_slow = self.failures.contains(&BackupError::TooSlow);
-                        self.enter(
-                            Phase::Probing { repeat_at: was_slow.then(|| now + REPROBE_PERIOD) },
-                            &Step::Probe,
-                        );
+                        let repeat_at = self.was_slow().then(|| now + REPROBE_PERIOD);
+                        self.enter(Phase::Probing { repeat_at }, &Step::Probe);
                     }
                 }
             }
@@ -304,9 +301,12 @@ impl Backup {
             }
             Err(Error::Refused(Refusal::Forbidden)) => Err(BackupError::Forbidden),
             Err(Error::Refused(Refusal::Malformed)) => Err(BackupError::FeatureLevel),
+            // A large commit has begun since the probe.
             Err(Error::Refused(Refusal::Overloaded)) if !is_first && self.phase == Phase::Holding => {
                 Err(BackupError::TooSlow)
             }
+            // The cool-down after an expired hold may outlast a probe's timeout.
+            Err(error) if is_first && self.was_slow() && is_transient(&error) => Err(BackupError::TooSlow),
             Err(error) if !is_first && is_transient(&error) => Err(BackupError::Unstable),
             Err(error) => Err(BackupError::Request(slots, error)),
         };
@@ -345,6 +345,11 @@ impl Backup {
     /// Whether the backup is over and all its requests have ended.
     pub fn is_idle(&self) -> bool {
         self.phase == Phase::Over && self.urgent.is_empty() && self.in_flight.is_empty()
+    }
+
+    /// Whether an earlier attempt has outlasted a hold.
+    fn was_slow(&self) -> bool {
+        self.failures.contains(&BackupError::TooSlow)
     }
 
     /// Keeps large commits back while a partition has yet to answer. A partition that began one after its probe would refuse

@@ -1,8 +1,7 @@
 //! Point-in-time backups.
 //!
 //! With `HAYSTACK_BACKUPS=N`, each transfer test takes N backups, with more clients, partitions and data. The test
-//! without faults then requires every backup to be consistent and every write to finish within 200 ms, which needs a
-//! release build and an idle host.
+//! without faults then requires every write to finish within 200 ms, which needs a release build and an idle host.
 #![expect(clippy::disallowed_methods, reason = "pauses are measured, and faults scattered, in real time")]
 
 use std::process::Stdio;
@@ -103,7 +102,8 @@ fn back_up_transfers(has_faults: bool) {
         let output = backup.wait_with_output().unwrap();
         assert!(output.status.success(), "{}", text(&output.stdout));
         during = during.max(load.longest_after(4 * clients));
-        files.extend((json(&output)["consistent"] == true).then_some(file));
+        assert_eq!(json(&output)["consistent"], true);
+        files.push(file);
     }
     load.is_over.store(true, Relaxed);
     writers.into_iter().for_each(|writer| writer.join().unwrap());
@@ -122,14 +122,12 @@ fn back_up_transfers(has_faults: bool) {
         );
     }
     println!(
-        "faults: {has_faults}; {} of {backups} backups are consistent and restore the total; {} transfers; the longest took \
+        "faults: {has_faults}; all {backups} backups are consistent and restore the total; {} transfers; the longest took \
          {during:.1?} during backups and {between:.1?} between them",
-        files.len(),
         load.transfers.load(Relaxed)
     );
-    assert!(!files.is_empty());
     if asked.is_some() && !has_faults {
-        assert!(files.len() == backups && during <= PAUSE_MAX);
+        assert!(during <= PAUSE_MAX);
     }
 }
 
@@ -146,7 +144,7 @@ fn backups_keep_transfers_atomic_under_kills_and_splits() {
 }
 
 #[test]
-fn backup_at_the_memory_limit_is_consistent_unless_the_client_key_is_read_only() {
+fn backup_at_the_memory_limit_is_consistent_and_an_impossible_one_replaces_nothing() {
     let cluster =
         Cluster::bootstrap_keyed(binary("haystackd"), 1, &["--partitions=4", "--memory-limit=1MiB"]);
     let lines: String = (0..2000).map(|n| format!("{n}\t{n:01000}\n")).collect();
@@ -163,33 +161,32 @@ fn backup_at_the_memory_limit_is_consistent_unless_the_client_key_is_read_only()
             .unwrap()
     };
     let keys = contents(&cluster).len();
-    let assert_kind = |is_consistent: bool| {
-        let found = cluster.ask(&["backup", "--verify", &file]);
-        assert_eq!((&found["consistent"], &found["keys"]), (&is_consistent.into(), &keys.into()));
-    };
+    let taken = back_up(true, &["-", "--consistent"]).stdout;
+    fs::write(&file, &taken).unwrap();
+    let found = cluster.ask(&["backup", "--verify", "--consistent", &file]);
+    assert_eq!((&found["consistent"], &found["keys"]), (&true.into(), &keys.into()));
 
-    fs::write(&file, back_up(true, &["-", "--consistent"]).stdout).unwrap();
-    assert!(cluster.order(&["backup", "--verify", "--consistent", &file]).contains("it is consistent"));
-    assert_fails(&back_up(false, &[&file, "--consistent"]), 3, &["was not written", "`r` and `a`"]);
-    assert_kind(true);
-    assert_fails(
-        &back_up(false, &[&file]),
-        0,
-        &["warning: cannot take a consistent", "`r` and `a`", "REPLACES", "NOT consistent"],
-    );
-    assert_kind(false);
-    assert!(!text(&back_up(false, &[&file]).stderr).contains("REPLACES"));
-    assert_fails(
-        &cluster.ctl(&["backup", "--verify", "--consistent", &file]),
-        3,
-        &["intact", "NOT consistent"],
-    );
-
+    assert_fails(&back_up(false, &[&file]), 3, &["was not written", "`r` and `a`", "dump"]);
     fs::write(&key, cluster.client_key(Rights { read: false, write: true, admin: true })).unwrap();
     let refused =
         ctl_command(&cluster.address("n1"), &["backup", &file, "--key-file", &key]).output().unwrap();
-    assert_fails(&refused, 3, &["was not written", "the `r` right"]);
-    assert!(!text(&refused.stderr).contains("cannot take a consistent"), "{}", text(&refused.stderr));
+    assert_fails(&refused, 3, &["was not written", "`r` and `a`"]);
+    assert!(fs::read(&file).unwrap() == taken);
+
+    let unbuffered = cluster.ctl_command(&["backup", "-"]).env("TMPDIR", "/dev/null").output().unwrap();
+    assert_fails(&unbuffered, 2, &["NOT a complete backup", "TMPDIR"]);
+    assert!(unbuffered.stdout.is_empty());
+}
+
+#[test]
+fn inconsistent_backup_of_an_earlier_release_restores_with_a_warning() {
+    let backup = include_bytes!("../../../../fuzz/seeds/backup/format-1");
+    let cluster = Cluster::found(1, &["--partitions=1"]);
+    let run = |args: &[&str]| feed(&mut cluster.ctl_command(args), backup);
+    assert_fails(&run(&["backup", "--verify", "-"]), 0, &["intact", "NOT consistent"]);
+    assert_fails(&run(&["backup", "--verify", "--consistent", "-"]), 3, &["intact", "NOT consistent"]);
+    assert_fails(&run(&["restore", "-", "--timeout", "60"]), 0, &["warning", "NOT consistent", "restored"]);
+    assert_ne!(cluster.ask(&["backup", "/dev/null"])["keys"], 0);
 }
 
 #[test]

@@ -6,8 +6,7 @@ use std::{fs, thread};
 
 use haystack_client::{BlockingClient, ClientError, CollectionType, Condition, ListOptions, Txn};
 use haystack_e2e::process::outcome;
-use haystack_e2e::{binary, ctl_command, poll, ports};
-use haystack_wire::keys::Rights;
+use haystack_e2e::{binary, poll, ports};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -70,7 +69,7 @@ pub(super) fn drafts(cluster: &Cluster) -> usize {
 
 #[test]
 #[ignore = "tests/run e2e"]
-fn every_type_survives_a_dump_both_kinds_of_backup_and_a_salvage() {
+fn every_type_survives_a_dump_a_backup_and_a_salvage() {
     let mut source = Cluster::bootstrap_keyed(binary("haystackd"), 1, &["--partitions=4", "--durable=true"]);
     let claims =
         json!({ "key": "{haystack.claims.abcde}0123456789abcdefqueue", "type": "list", "elements": ["job"] });
@@ -82,14 +81,9 @@ fn every_type_survives_a_dump_both_kinds_of_backup_and_a_salvage() {
     assert_eq!(expected.len() as u64, 11 + 5 * LARGE);
 
     let dir = tempfile::tempdir().unwrap();
-    let [frozen, paged, key] =
-        ["frozen", "paged", "key"].map(|name| dir.path().join(name).display().to_string());
-    ok(&source, &format!("backup --consistent {frozen}"));
-    fs::write(&key, source.client_key(Rights { read: true, write: false, admin: false })).unwrap();
-    let mut as_reader =
-        ctl_command(&source.address("n1"), &["backup", &paged, "--key-file", &key, "--timeout=120"]);
-    assert!(checked(&as_reader.output().unwrap(), 0).1.contains("NOT consistent"));
-    assert_eq!(source.ask(&["backup", "--verify", &paged])["keys"], 12);
+    let frozen = dir.path().join("frozen").display().to_string();
+    ok(&source, &format!("backup {frozen}"));
+    assert_eq!(source.ask(&["backup", "--verify", &frozen])["keys"], 12);
     source.stop("n1");
     let (status, salvaged, _) = outcome(&["storage", "salvage", source.state_dir("n1").to_str().unwrap()]);
     assert!(status == 0 && flatten(&salvaged) == expected);
@@ -100,7 +94,7 @@ fn every_type_survives_a_dump_both_kinds_of_backup_and_a_salvage() {
     let (target, mut redis) = with_redis_port(&["--resp-redeliver=false"]);
     for (line, input) in [
         (format!("restore {frozen}"), ""),
-        (format!("restore --prefix= {paged}"), ""),
+        (format!("restore --prefix= {frozen}"), ""),
         ("load -".to_owned(), &dump),
     ] {
         ok(&target, "delete --prefix= --yes");

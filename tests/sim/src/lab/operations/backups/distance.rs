@@ -31,6 +31,8 @@ const SLOTS: [u16; 4] = [100, 5_000, 9_000, 13_000];
 struct Busy {
     sim: Cluster,
     is_over: Rc<Cell<bool>>,
+    /// The timeout of each request of a backup.
+    patience: u64,
 }
 
 impl Busy {
@@ -68,11 +70,13 @@ impl Busy {
         });
         // The clients open their sessions, and the failure detectors adapt to the distance.
         sim.pass(40 * round_trip + 50 * MILLIS)?;
-        Ok(Self { sim, is_over })
+        Ok(Self { sim, is_over, patience: 10 * SECONDS })
     }
 
     fn begin_backup(&mut self, gate: Rc<RefCell<Gate>>) {
+        let patience = self.patience;
         spawn(&mut self.sim, 1, |mut io| async move {
+            io.mix.patience = (patience, patience);
             assert_eq!(backups::take(&mut io, 16 << 10, 0, gate).await?, Ok(()));
             Ok(())
         });
@@ -87,12 +91,13 @@ impl Busy {
         Ok(self.sim.world.record.observed.borrow().backups.len())
     }
 
-    /// The longest time that a single write has taken, among those that began at `start` or later.
+    /// The longest time that a single write has taken, among those that began at `start` or later and have ended.
     fn longest_write(&self, start: u64) -> u64 {
         let observed = self.sim.world.record.observed.borrow();
         let writes =
             observed.calls.iter().filter(|call| call.workload == Workload::Mixed && call.start >= start);
-        writes.map(|call| call.end - call.start).max().expect("a write has run")
+        let ended = writes.filter(|call| call.end <= self.sim.world.now());
+        ended.map(|call| call.end - call.start).max().expect("a write has run")
     }
 }
 
@@ -100,6 +105,8 @@ impl Busy {
 fn check_backups(count: usize, round_trip: u64) -> Check {
     let mut busy = Busy::start(round_trip)?;
     let start = busy.sim.world.now();
+    busy.sim.pass(40 * round_trip)?;
+    let usual = busy.longest_write(start);
     for _ in 0..count {
         busy.begin_backup(Rc::default());
         await_idle(&mut busy.sim, 1)?;
@@ -107,9 +114,10 @@ fn check_backups(count: usize, round_trip: u64) -> Check {
     assert_eq!(busy.finish()?, count);
     let longest = busy.longest_write(start);
     println!(
-        "round trip {} us: {count} backups balance; the longest write took {} us",
+        "round trip {} us: {count} backups balance; the longest write took {} us, and {} us before them",
         round_trip / MICROS,
-        longest / MICROS
+        longest / MICROS,
+        usual / MICROS
     );
     // A write takes one round trip to its leader, one to the followers, and a disk write.
     assert!(longest <= 3 * round_trip + round_trip / 4 + 10 * MILLIS, "{longest} ns");
@@ -141,11 +149,12 @@ fn backup_survives_a_failover_during_its_hold() -> Check {
     Ok(())
 }
 
-/// The probes are quick, so only the doubling of the limit lets an attempt succeed.
+/// The probes are quick, so only the doubling of the limit lets an attempt succeed. The second cool-down outlasts a probe's
+/// timeout.
 #[test]
 fn backup_finishes_although_every_hold_or_release_is_late() -> Check {
     for step in [Step::Hold, Step::Release] {
-        let mut busy = Busy::start(20 * MILLIS)?;
+        let mut busy = Busy { patience: 700 * MILLIS, ..Busy::start(20 * MILLIS)? };
         let gate = Rc::new(RefCell::new(Gate::default()));
         busy.begin_backup(Rc::clone(&gate));
         let mut attempts = 0;
