@@ -677,7 +677,7 @@ impl Node {
                 ClientMessage::MapRequest { id, held } => {
                     self.transport
                         .reply_to_client(link, &ServerMessage::TakesVotes(self.worker.takes_votes()));
-                    self.control.handle_map_request(&mut self.transport, link, *id, *held);
+                    self.control.handle_map_request(&mut self.transport, &self.worker, link, *id, *held);
                 }
                 ClientMessage::Maintain { id, request } => {
                     self.with_control(now, |control, cx| control.handle_maintenance(cx, link, *id, *request));
@@ -808,8 +808,8 @@ impl Node {
 
     /// Routes a local group's call to the partition that owns `slot`, in the same way as a client's request.
     fn on_call(&mut self, now: Instant, from: GroupId, slot: Slot, call: Bytes) {
-        let Some(&Partition { group, history, .. }) = self.map().and_then(|map| map.partition_of(slot))
-        else {
+        let map = self.worker.splits.map().or_else(|| self.map());
+        let Some(&Partition { group, history, .. }) = map.and_then(|map| map.partition_of(slot)) else {
             return;
         };
         let request = Request { id: from.0.into(), group, history, body: RequestBody::Command(call) };

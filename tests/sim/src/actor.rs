@@ -449,10 +449,7 @@ impl Actor {
         match completion.outcome {
             Ok(Answer::NeverApplies) => {
                 record.seen.resolved_never_applies += 1;
-                let group = record.group_of(record.history.ops[op].key);
                 let asked = &mut record.history.ops[op];
-                asked.is_cancelled_by_split =
-                    asked.session.is_some_and(|(session, _)| Some(session.group) != group);
                 asked.status = Status::Failed;
                 asked.end = Some(now);
                 self.rest(at, now);

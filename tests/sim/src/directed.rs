@@ -20,7 +20,7 @@ use crate::lab::operations::{self, backups, large_commits};
 use crate::lab::redis::eviction::popularity;
 use crate::lab::redis::{
     batching, blocking, chains, eviction, executors, multiplexing, progress, pubsub, resends, scripts,
-    separate_keys, sharing, threads, tracking, watches, withdrawal, zones,
+    separate_keys, sharing, threads, tracking, unpublished, watches, withdrawal, zones,
 };
 use crate::lab::{
     copies, durable, emptying, forwarding, health, large, levels, placement, reinstalls, shared, sites,
@@ -160,6 +160,8 @@ table! {
         SplitDropsHistory => over_seeds(operations::a_split_behind_a_watcher),
         HistoryDroppedSilently => with_seed_0(operations::a_watcher_that_falls_behind),
         HistoryDroppedSilently => with_seed_0(operations::a_watcher_that_oversleeps),
+        SplitAwaitsDirectory => in_both_modes(unpublished::a_split_that_is_not_published),
+        SplitAwaitsDirectory => in_both_modes(unpublished::a_publication_that_a_directory_replica_misses),
         SplitsHotSlot => once(splits::a_load_on_one_hash_tag),
         DominantSlotKeepsNeighbours => once(splits::a_backlog_in_one_hash_tag),
         SplitIgnoresSpans => once(splits::a_load_on_one_queue),
@@ -321,6 +323,7 @@ table! {
         DiscoveredKeyUnchecked => Workload::Redis("dependencies"),
         FenceOnlySamePartition => Workload::Combined([Feature::Redis, Feature::StalledDisks]),
         FlushHidesLaterWrites => Workload::Combined([Feature::Flushes, Feature::Upgrade]),
+        EvictionIgnoresGoal => Workload::Combined([Feature::Eviction, Feature::Operations]),
         LocksEvicted => Workload::Combined([Feature::Locks, Feature::Eviction]),
     }
 }

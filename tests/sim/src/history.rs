@@ -48,9 +48,6 @@ pub(crate) struct Op {
     pub(crate) position: Option<u64>,
     /// The session and sequence number of a write, if the client reported them.
     pub(crate) session: Option<(SessionId, u64)>,
-    /// Whether a write was resolved as never applied after a split had moved its key from the group of its session. Such a
-    /// write may get an unknown outcome even in a healthy cluster.
-    pub(crate) is_cancelled_by_split: bool,
 }
 
 impl Op {
@@ -63,11 +60,6 @@ impl Op {
             Status::Mismatch(held) => (Answer::Mismatch(held), self.end),
         };
         Some(Call { start: self.start, end, action: self.action, answer })
-    }
-
-    /// Whether the operation definitely failed, other than by a split.
-    pub(crate) const fn is_refused(&self) -> bool {
-        matches!(self.status, Status::Failed) && !self.is_cancelled_by_split
     }
 
     /// Whether the operation is pending or its outcome is unknown.
@@ -127,7 +119,6 @@ impl History {
             end: None,
             status: Status::Pending,
             settled: None,
-            is_cancelled_by_split: false,
             group: None,
             position: None,
             session: None,

@@ -10,7 +10,8 @@
 //!    sessions.
 //!
 //! Some durable seeds lose a group's other replicas as soon as one has freed its state to make room for a snapshot. Phase 5
-//! then compares what that replica reads from its disk with the reference log.
+//! then compares what that replica reads from its disk with the reference log. A seed that loses a majority does so at
+//! once if a split is unpublished, and may then lose only that of the directory.
 
 pub(crate) mod bootstrap;
 mod deadlines;
@@ -31,9 +32,10 @@ use haystack_kit::Rot;
 
 use crate::check::{Check, ensure};
 use crate::cluster::Cluster;
+use crate::faults::splits::publishers;
 use crate::quorum::{
     Expectation, are_all_live, choose_core, expectation, has_leaders, have_converged, is_answered,
-    is_serving, live_groups, replica_sets, routable_groups,
+    is_serving, live_groups, replica_sets,
 };
 use crate::scenario::{Losses, MILLIS, SECONDS};
 use crate::world::World;
@@ -158,7 +160,13 @@ pub(crate) fn storm(sim: &mut Cluster, until: u64) -> Check {
             }
         }
         let doom = sim.world.dice.range(sim.world.now(), ends);
-        sim.run(doom)?;
+        sim.run_until(doom - sim.world.now(), |world| publishers(world).is_some())?;
+        if let Some(hosts) = publishers(&sim.world).filter(|_| sim.world.dice.coin()) {
+            // The faults end here, so that the halves of the split keep their majority.
+            sim.world.coverage.add("losses", "before_publication", 1);
+            lose_hosts(&mut sim.world, hosts);
+            return Ok(());
+        }
         lose_majority(&mut sim.world);
     }
     if sim.world.scenario.has_roles {
@@ -250,7 +258,7 @@ fn end_load(sim: &mut Cluster, healed_at: u64) -> Check {
 
 /// Resolves the writes with unknown outcomes, and reads every key of the live groups.
 fn audit(sim: &mut Cluster, healed_at: u64) -> Check {
-    let live = routable_groups(&sim.world);
+    let live = live_groups(&sim.world);
     let serves = |key: &u32| sim.world.record.group_of(*key).is_some_and(|id| live.contains_key(&id));
     let keys: Vec<u32> = (0..sim.world.record.keys.len() as u32).filter(serves).collect();
     let ops = &sim.world.record.history.ops;
@@ -271,13 +279,13 @@ fn audit(sim: &mut Cluster, healed_at: u64) -> Check {
 fn no_refusals(world: &World, healed_at: u64) -> Check {
     use crate::history::Status;
     let calm = healed_at + LEADER_WITHIN;
-    let live = routable_groups(world);
+    let live = live_groups(world);
     for (at, op) in world.record.history.ops.iter().enumerate() {
         let group = world.record.group_of(op.key);
         if !group.is_some_and(|group| live.contains_key(&group)) {
             continue;
         }
-        let bad = (op.status == Status::Pending || op.is_refused()) && op.start >= calm;
+        let bad = matches!(op.status, Status::Pending | Status::Failed) && op.start >= calm;
         ensure!(!bad, Live, "operation {at} did not succeed in a healed cluster: {op:?}");
     }
     Ok(())

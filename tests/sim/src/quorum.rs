@@ -85,23 +85,6 @@ pub(crate) fn live_groups(world: &World) -> LiveGroups {
     live
 }
 
-/// The live groups that must also answer clients. Only the directory can publish a split, so if it is lost before that,
-/// clients route by slots that the two halves no longer have (docs/concepts/failure-model.md).
-pub(crate) fn routable_groups(world: &World) -> LiveGroups {
-    let mut live = live_groups(world);
-    if !live.contains_key(&GroupId::DIRECTORY) {
-        let map = world.nodes().filter_map(|(_, node)| node.map()).max_by_key(|map| map.epoch);
-        live.retain(|group, hosts| {
-            let mapped = map.and_then(|map| map.partition(*group)).map(|partition| partition.slots());
-            hosts
-                .iter()
-                .filter_map(|at| world.replica(*at, *group)?.slots())
-                .all(|slots| Some(slots) == mapped)
-        });
-    }
-    live
-}
-
 /// Whether the cluster is bootstrapped and every group must make progress.
 pub(crate) fn are_all_live(world: &World) -> bool {
     (1..=live_groups(world).len()).contains(&replica_sets(world).len())
@@ -175,7 +158,7 @@ pub(crate) fn has_leaders(world: &World) -> bool {
 
 /// Whether no client awaits an answer from a live group.
 pub(crate) fn is_answered(world: &World) -> bool {
-    let live = routable_groups(world);
+    let live = live_groups(world);
     let must = |group: GroupId| live.contains_key(&group);
     world.clients().all(|at| world.hosts[at].actor().is_none_or(|actor| actor.is_idle(&world.record, &must)))
 }

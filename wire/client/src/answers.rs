@@ -76,14 +76,12 @@ impl Answered<'_> {
             (Work::User(Operation::Write(_) | Operation::Resolve(_)), Outcome::Applied { at, effect }) => {
                 Answer::Applied { at: *at, effect: detached_effect(effect) }
             }
-            // A fence in the log makes every attempt that is still under way a no-op, so these failures are definite.
-            (Work::User(Operation::Write(_)), Outcome::NeverApplies) => {
-                return Step::Fail(if op.is_fencing {
-                    Error::Refused(Refusal::Full)
-                } else {
-                    Error::NeverApplied
-                });
+            (Work::User(Operation::Write(_)), Outcome::NeverApplies | Outcome::SessionExpired)
+                if op.is_void(self.attempt) =>
+            {
+                return Step::Late;
             }
+            (Work::User(Operation::Write(_)), Outcome::NeverApplies) => return self.on_write_fenced(),
             (Work::User(Operation::Write(_)), Outcome::SessionExpired) => return self.on_write_expired(),
             (Work::User(Operation::Resolve(_)), Outcome::NeverApplies) => Answer::NeverApplies,
             (Work::User(Operation::Resolve(ticket)), Outcome::SessionExpired) => {
@@ -181,7 +179,7 @@ impl Answered<'_> {
                     Step::Fail(Error::SessionExpired { ticket, maybe_applied: true })
                 }
                 // As for a plain write after a split.
-                Some((ticket, true)) => Step::Fail(Error::Unknown(ticket)),
+                Some((ticket, true)) => self.fence_after_split(ticket),
                 // Every attempt has been answered, and none was applied.
                 Some((_, false)) => Step::TryAgain,
                 None => Step::Wait,
@@ -245,10 +243,45 @@ impl Answered<'_> {
         let Some((ticket, maybe_applied)) = self.end_session() else { return Step::Wait };
         if ticket.session.group != self.entry.op.group {
             // The old group has probably opened the session too late for this one to inherit it in the split. If the write
-            // was never appended, a new sequence number cannot apply it twice. Otherwise resolving the ticket tells.
-            return if maybe_applied { Step::Fail(Error::Unknown(ticket)) } else { Step::Renumber };
+            // was never appended, a new sequence number cannot apply it twice. Otherwise a fence tells.
+            return match (maybe_applied, &self.entry.op.work) {
+                (false, _) => {
+                    self.entry.op.is_fencing = false;
+                    Step::Renumber
+                }
+                (true, Work::User(_)) => self.fence_after_split(ticket),
+                // A large commit sends no fences, so its caller must resolve the ticket.
+                (true, _) => Step::Fail(Error::Unknown(ticket)),
+            };
         }
         Step::Fail(Error::SessionExpired { ticket, maybe_applied })
+    }
+
+    /// Settles the unanswered attempts of a write whose session is unknown to the new half of a split. That group answers a
+    /// fence with `NeverApplies` if the session was opened after the split.
+    fn fence_after_split(&mut self, ticket: Ticket) -> Step {
+        let op = &mut *self.entry.op;
+        if !core::mem::replace(&mut op.is_fencing, true) {
+            Step::Reroute
+        } else if op.is_last(self.attempt) {
+            // The session may have been inherited, and have expired together with the write's reply.
+            Step::Fail(Error::Unknown(ticket))
+        } else {
+            Step::Late
+        }
+    }
+
+    /// Handles a fence, which makes every attempt that is still under way a no-op. So a failure is definite, and another
+    /// sequence number cannot apply the write twice.
+    #[cold]
+    fn on_write_fenced(&mut self) -> Step {
+        let op = &mut *self.entry.op;
+        let has_moved = op.session.is_some_and(|(session, _)| session.group != op.group);
+        match (op.is_fencing, has_moved) {
+            (true, true) if op.void_attempts() => Step::Renumber,
+            (true, false) => Step::Fail(Error::Refused(Refusal::Full)),
+            _ => Step::Fail(Error::NeverApplied),
+        }
     }
 
     /// Handles `SessionExpired`, which shows that this attempt was not applied. Returns the ticket, and whether another

@@ -106,8 +106,10 @@ pub(super) struct Op {
     lost: bool,
     /// Whether further attempts send a `Resolve` instead of the write, to learn or fence the outcome of unanswered
     /// attempts. Set after a `Full` refusal or a transaction's final refusal, or
-    /// when a split moves a transaction's keys.
+    /// when a split moves a transaction's keys, or moves a key away from its session.
     pub(super) is_fencing: bool,
+    /// The attempts with lower numbers had a sequence number that has been fenced and replaced.
+    first_valid: u8,
     pub(super) wrapping: Wrapping,
     /// The number of the first wrapped attempt, modulo 64.
     pub(super) first_wrapped: u8,
@@ -146,6 +148,7 @@ impl Op {
             open: 0,
             lost: false,
             is_fencing: false,
+            first_valid: 0,
             wrapping: Wrapping::Plain,
             first_wrapped: 0,
             link: None,
@@ -276,10 +279,31 @@ impl Op {
     /// Records that an attempt's reply shows it was not appended to the log. Returns whether this was the first such
     /// reply to that attempt.
     pub(super) const fn end_attempt(&mut self, attempt: u32) -> bool {
+        if self.is_void(attempt) {
+            return false;
+        }
         let bit = 1 << (attempt % ATTEMPTS);
         let was_open = self.open & bit != 0;
         self.open &= !bit;
         was_open
+    }
+
+    /// Forgets all attempts, after a fence has shown that none can apply. Returns false if later attempts could not be told
+    /// from them.
+    pub(super) const fn void_attempts(&mut self) -> bool {
+        if self.attempts >= ATTEMPTS / 2 {
+            return false;
+        }
+        self.first_valid = self.next_attempt();
+        self.open = 0;
+        self.is_fencing = false;
+        true
+    }
+
+    /// Whether a reply may concern a replaced sequence number, and so cannot show that the write has failed. An attempt that
+    /// reuses such a request ID counts as unanswered, which is always safe.
+    pub(super) const fn is_void(&self, attempt: u32) -> bool {
+        attempt < self.first_valid as u32
     }
 
     /// Whether any attempt may have been appended to the log, or may still be appended.

@@ -28,6 +28,8 @@ use crate::work::{Data, Work};
 const IMMEDIATE_RETRIES: u32 = 3;
 /// A `Take` that is refused sooner than this did not wait in the leader's queue, where the wait is 50 ms.
 const QUEUED_TAKE_MIN: Duration = Duration::from_millis(25);
+/// How often a daemon that knows no leader is asked for its map.
+const LEADERLESS_MAP_PERIOD: Duration = Duration::from_secs(1);
 const PAUSE: Step = Step::BackOff(Backoff::Reconfiguring);
 
 /// Handles the first refusal of an attempt, which has arrived on `link`.
@@ -51,6 +53,10 @@ pub(super) fn on_refused(
         return Step::Wait;
     }
     stats.refusals += 1;
+    if matches!(refusal, Refusal::NotLeader | Refusal::NotReady) && !op.backoff.is_zero() {
+        // The key may have moved in an unpublished split, which a group without a leader cannot say.
+        servers.refresh(now, link, LEADERLESS_MAP_PERIOD);
+    }
     match refusal {
         _ if starts_fencing => Step::Reroute,
         Refusal::NotLeader => on_not_leader(link, op, servers, groups),
@@ -62,6 +68,8 @@ pub(super) fn on_refused(
             if partition_for(map, op).is_none_or(|partition| partition.group != op.group) {
                 retry_or_pause(op)
             } else {
+                // Ask whatever the epoch, since an unpublished split does not change it.
+                servers.ask(now, link);
                 PAUSE
             }
         }

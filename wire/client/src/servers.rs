@@ -124,7 +124,7 @@ pub(super) struct Route {
 
 /// How a daemon's map relates to the one that the client holds.
 pub(super) enum News {
-    /// It is of the selected cluster, and not newer.
+    /// It is of the selected cluster, and has neither a higher epoch nor further splits.
     Known,
     Newer(PartitionMap),
     First(PartitionMap),
@@ -210,7 +210,7 @@ impl Servers {
         server.round_trips.into_iter().flatten().min()
     }
 
-    /// Renews a daemon's [distance](Self::distance) and whether it takes votes, at most once per `period`.
+    /// Renews a daemon's map, its [distance](Self::distance) and whether it takes votes, at most once per `period`.
     pub(super) fn refresh(&mut self, now: Instant, link: LinkId, period: Duration) {
         if let Some(server) =
             self.all.get_mut(&link).filter(|it| it.takes_votes.is_some() && it.refresh_at <= now)
@@ -390,7 +390,7 @@ impl Servers {
         let server = self.all.get_mut(&link)?;
         server.asking = Asking::No;
         server.answered = true;
-        let Some(map) = map else {
+        let Some(mut map) = map else {
             if server.member {
                 self.note_member_alive();
             } else {
@@ -404,9 +404,8 @@ impl Servers {
             server.asking = ask_stranger_again;
             return None;
         }
-        let held = self.map.as_ref().map(|held| (held.cluster, held.history, held.epoch));
-        match held {
-            Some((cluster, ..)) if cluster != map.cluster => {
+        match &self.map {
+            Some(held) if held.cluster != map.cluster => {
                 if self.has_members() || self.is_rival(map.cluster) {
                     stats.foreign_maps += 1;
                     if let Some(server) = self.all.get_mut(&link) {
@@ -419,8 +418,15 @@ impl Servers {
                 self.all.values_mut().for_each(|server| server.foreign = None);
                 Some(News::Replaced(map))
             }
-            Some((_, history, epoch)) if (map.history, map.epoch) <= (history, epoch) => Some(News::Known),
-            Some(_) => Some(News::Newer(map)),
+            // Daemons add the unpublished splits that they know of, so either map may have some that the other lacks.
+            Some(held) if (map.history, map.epoch) <= (held.history, held.epoch) => {
+                let mut held = held.clone();
+                Some(if held.add_splits_of(&map) { News::Newer(held) } else { News::Known })
+            }
+            Some(held) => {
+                map.add_splits_of(held);
+                Some(News::Newer(map))
+            }
             None => Some(News::First(map)),
         }
     }

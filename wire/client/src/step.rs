@@ -25,7 +25,7 @@ pub(super) enum Step {
     /// Send another attempt, with the same sequence number.
     Reroute,
     BackOff(Backoff),
-    /// Give the write another sequence number. No attempt with the old one may have been appended.
+    /// Give the write another sequence number. No attempt with the old one may have applied, or may still apply.
     Renumber,
     Opened(SessionId),
     /// Fail the writes that wait for this `Open`.

@@ -13,6 +13,7 @@
 
 mod codec;
 mod map;
+mod splits;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

@@ -312,6 +312,8 @@ mutations! {
         TailUnscaled,
         /// A replica splits its store in one step, however large the store is.
         SplitAtOnce,
+        /// A node routes to the new half of a split only once it has the published map from the directory.
+        SplitAwaitsDirectory,
     }
     /// Mutations of large commits.
     STAGING {
@@ -508,6 +510,8 @@ mutations! {
         CopyCountedTwice,
         /// A leader evicts for the same excess again until its evictions are applied.
         EvictionsRepeated,
+        /// An eviction takes as many old keys as one entry holds, however little room is needed.
+        EvictionIgnoresGoal,
         /// A leader keeps its role although a preferred zone has a healthy replica.
         LeaderStaysDistant,
         /// Leaders are placed without regard to the Sentinel primary.

@@ -104,6 +104,7 @@ impl Group {
         age_min: u64,
         rng: &mut Rng,
     ) -> usize {
+        mutate!(self.replica, EvictionIgnoresGoal => let goal = ENTRY_BYTES_MAX);
         let may_propose = self.replica.is_settled()
             && !self.replica.broadcast.stopped()
             && self.unapplied_evictions().count() < UNAPPLIED_MAX;

@@ -238,8 +238,7 @@ impl Reconfiguration {
             return false;
         }
         let current = placement(replica);
-        // Report a new placement at once, because after a split, clients cannot reach the moved slots until the map is
-        // updated.
+        // Report a new placement at once, because the group's next change waits for the map.
         if self.reported != Some(current) && is_held(replica) {
             self.report(now, replica, copies, sink);
         }

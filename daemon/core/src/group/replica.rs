@@ -278,10 +278,12 @@ impl Replica {
     ///
     /// A group gets other groups' sessions only in the split that creates it. Its log continues its parent's, so those were
     /// opened before any of its views began. The parent refused all later writes to the slots that moved.
+    ///
+    /// A group with a higher ID may have been split off from this one, unknown to a deposed leader, and have applied the write.
     #[cold]
     pub(super) fn fences_later_session(&self, command: &Bytes) -> bool {
         matches!(decode_whole(command, "command"), Ok(Command::Resolve { session, .. })
-            if session.group != self.id() && session.index >= self.first_start)
+            if session.group < self.id() && session.index >= self.first_start)
     }
 
     /// Adds the map's epoch, which the store does not know, to a `WrongGroup` refusal.

@@ -206,8 +206,21 @@ impl Control {
         self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, caller, request);
     }
 
-    pub(super) fn handle_map_request(&self, transport: &mut Transport, link: LinkId, id: u64, held: Epoch) {
-        let map = if self.cluster.epoch() > held { self.cluster.map_for_clients() } else { None };
+    /// Sends the map if it may tell the client something new. An epoch does not say which unpublished splits the client knows.
+    pub(super) fn handle_map_request(
+        &self,
+        transport: &mut Transport,
+        worker: &Worker,
+        link: LinkId,
+        id: u64,
+        held: Epoch,
+    ) {
+        let divided = worker.splits.map();
+        let has_news = self.cluster.epoch() > held || divided.is_some();
+        let mut map = if has_news { self.cluster.map_for_clients() } else { None };
+        if let Some((map, divided)) = map.as_mut().zip(divided) {
+            map.add_splits_of(divided);
+        }
         transport.reply_to_client(link, &ServerMessage::Map { id, map });
     }
 

@@ -28,6 +28,7 @@ mod restore;
 mod room;
 mod shares;
 mod snapshots;
+mod splits;
 mod throttle;
 mod timers;
 mod wall_clock;
@@ -79,6 +80,7 @@ use recency::Exchange;
 use reclaimer::Reclaimer;
 use shares::Shares;
 use snapshots::SnapshotScheduler;
+use splits::UnpublishedSplits;
 use throttle::Throttle;
 use timers::GroupTimers;
 use wall_clock::WallClock;
@@ -105,6 +107,7 @@ pub(super) struct Worker {
     outputs: Sink,
     /// The latest partition map, set by the control component.
     map: Option<Arc<PartitionMap>>,
+    pub(super) splits: UnpublishedSplits,
     /// Whether this node may start replicas. False outside a cluster, and after it has withdrawn its bootstrap grant.
     may_host: bool,
     /// The newest known views of groups without a local replica.
@@ -159,6 +162,7 @@ impl Worker {
             forwards: Forwards::default(),
             outputs: Sink::new(),
             map: None,
+            splits: UnpublishedSplits::default(),
             may_host: false,
             remote_views: SortedMap::new(),
             tombstones: SortedMap::new(),

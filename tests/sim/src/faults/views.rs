@@ -21,6 +21,9 @@ impl Injector {
         let Some(group) = changes.ends.or(changes.begins) else { return };
         world.coverage.add("views", if changes.ends.is_some() { "ended" } else { "begun" }, 1);
         self.meddle(world);
+        if changes.ends.is_some() {
+            self.delay_publication(world, group);
+        }
         self.aim_cut(world, at, 4 * world.scenario.disk.1);
         if self.triggers(world, Fault::Turnover) {
             let soon = self.dice.magnitude(MICROS, 200 * MILLIS);

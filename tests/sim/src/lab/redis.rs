@@ -17,6 +17,7 @@ pub(crate) mod sharing;
 mod tests;
 pub(crate) mod threads;
 pub(crate) mod tracking;
+pub(crate) mod unpublished;
 pub(crate) mod watches;
 pub(crate) mod withdrawal;
 pub(crate) mod zones;

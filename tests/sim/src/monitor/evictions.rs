@@ -5,6 +5,8 @@
 //! that caches may always keep. Only evictions lower the surplus, and each needs some on a node of its partition.
 //!
 //! A node that is cut off cannot report a higher limit. Until it is marked down, its leaders rightly keep to the old one.
+//!
+//! Random seeds test this check with the mutation `EvictionIgnoresGoal`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,6 +8,7 @@ use haystack_wire::message::directory::{NodeRecord, NodeState, PartitionMap};
 use super::SETTLED_WITHIN;
 use crate::check::{Check, ensure};
 use crate::cluster::Cluster;
+use crate::history::Status;
 use crate::quorum::{are_all_live, is_answered};
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::{LiveNodes, World};
@@ -169,7 +170,7 @@ fn write_everywhere(sim: &mut Cluster) -> Check {
     }
     sim.world.schedule_turn(auditor);
     sim.require(SETTLED_WITHIN, "the final writes are answered", is_answered)?;
-    let failed = sim.world.record.history.ops[before..].iter().find(|op| op.is_refused());
+    let failed = sim.world.record.history.ops[before..].iter().find(|op| op.status == Status::Failed);
     ensure!(failed.is_none(), Live, "a healed cluster refuses {failed:?}: {}", sim.world);
     Ok(())
 }

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId, SessionId, Version};
-use haystack_wire::message::client::{Effect, Refusal};
+use haystack_wire::message::client::{Effect, Outcome, Refusal};
 use haystack_wire::message::directory::{NodeInfo, NodeRecord, NodeState};
 use haystack_wire::slot::slot_of;
 
 use super::fake::{Act, ClientSim, key_of, ms, value};
 use crate::error::Error;
-use crate::{Answer, Completion, Operation};
+use crate::{Answer, Completion, OpId, Operation};
 
 /// Where a write was applied, and under which session and number.
 fn written(completion: Completion) -> (Version, SessionId, u64) {
@@ -106,6 +106,87 @@ fn a_write_is_renumbered_if_the_new_group_does_not_know_its_session() {
     sim.client.close_sessions(sim.now, sim.now + ms(1000));
     sim.run(100);
     assert_eq!(sim.cluster().sessions(), 0, "no number of the old session is missing");
+}
+
+/// Leaves a write unanswered in a session that the old group has opened after its split. The new group then follows
+/// `script`. The first attempt is kept at daemon 0.
+fn write_in_a_late_session(script: impl IntoIterator<Item = Act>) -> (ClientSim, OpId) {
+    let mut sim = ClientSim::new(4, 1, 1);
+    let key = moving_key(&sim);
+    sim.call(Operation::get("a"), 5000).unwrap();
+    sim.cluster().split(1, 2);
+    sim.daemons[0].script.extend([Act::Serve, Act::Keep]);
+    let op = sim.submit(Operation::put(key, "1"), 5000);
+    sim.run(10);
+    sim.cluster().record();
+    // The old group refuses further attempts, until the client has fetched the map.
+    sim.daemons[0].rule = Some(Box::new(|request| (request.group == GroupId(1)).then_some(Act::Serve)));
+    sim.daemons[0].script.extend(script);
+    (sim, op)
+}
+
+/// Runs until daemon 0 has used up its script.
+fn play_script(sim: &mut ClientSim) {
+    let limit = sim.now + ms(5000);
+    while !sim.daemons[0].script.is_empty() {
+        assert!(sim.step(limit), "too few requests: {:?}", sim.daemons[0].seen);
+    }
+}
+
+#[test]
+fn an_unanswered_write_is_fenced_and_renumbered_if_its_session_began_after_a_split() {
+    let (mut sim, op) = write_in_a_late_session([Act::Serve, Act::Answer(Outcome::NeverApplies)]);
+    let (at, session, seq) = written(sim.complete(op));
+    assert_eq!((at.group, session.group, seq), (GroupId(2), GroupId(2), 1));
+    sim.release(0);
+    assert_eq!((writes(&sim), sim.client.stats().unknown), (1, 0));
+}
+
+#[test]
+fn an_unanswered_write_stays_unknown_if_the_new_group_may_have_forgotten_its_session() {
+    let (mut sim, op) = write_in_a_late_session([Act::Serve, Act::Answer(Outcome::SessionExpired)]);
+    assert!(matches!(sim.finish(op), Err(Error::Unknown(_))));
+    assert_eq!((writes(&sim), sim.daemons[0].script.len()), (0, 0));
+}
+
+#[test]
+fn a_write_whose_attempts_all_fail_during_its_fence_is_renumbered() {
+    let (mut sim, op) = write_in_a_late_session([Act::Serve, Act::Keep]);
+    play_script(&mut sim);
+    // The old group refuses the first attempt, and the new one does not know the fence's session.
+    sim.release(0);
+    written(sim.complete(op));
+    assert_eq!(writes(&sim), 1);
+}
+
+#[test]
+fn a_late_reply_about_a_replaced_sequence_number_does_not_fail_the_write() {
+    for late in [Outcome::NeverApplies, Outcome::SessionExpired, Outcome::Refused(Refusal::Forbidden)] {
+        // The third and fourth requests open a session, and apply the write in it.
+        let script = [Act::Serve, Act::Answer(Outcome::NeverApplies), Act::Serve, Act::ServeSilently];
+        let (mut sim, op) = write_in_a_late_session(script);
+        play_script(&mut sim);
+        assert_eq!(writes(&sim), 1);
+        sim.release_as(0, &Act::Answer(late));
+        written(sim.complete(op));
+        assert_eq!(writes(&sim), 1);
+    }
+}
+
+#[test]
+fn a_newer_map_does_not_undo_an_unpublished_split() {
+    let mut sim = ClientSim::new(4, 1, 1);
+    let key = moving_key(&sim);
+    let mut undivided = sim.cluster().map().clone();
+    sim.cluster().split(1, 2);
+    sim.cluster().record();
+    put(&mut sim, &key, "1");
+    undivided.epoch = Epoch(9);
+    *sim.cluster().map() = undivided;
+    sim.client.refresh_map(sim.now);
+    sim.run(10);
+    assert_eq!(sim.client.map().map(|map| (map.epoch, map.partitions.len())), Some((Epoch(9), 2)));
+    assert_eq!(put(&mut sim, &key, "2").0.group, GroupId(2));
 }
 
 #[test]

@@ -8,7 +8,9 @@ use haystack_kit::scaled;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::client::{Effect, Outcome, Refusal, Request as Sent, RequestBody, VALUE_LIMIT};
+use haystack_wire::message::client::{
+    Command, Effect, Outcome, Refusal, Request as Sent, RequestBody, VALUE_LIMIT,
+};
 use haystack_wire::message::data::{
     Action, Call, Failure, Kind, Op, OpResult, Pattern, Query, Transaction, TransactionId, UNCOMMITTED,
     Verdict, Wanted,
@@ -402,6 +404,25 @@ fn an_unanswered_execute_applies_once_if_its_home_partition_splits() {
         assert_eq!((sim.stored(0), sim.stored(7)), (Some("1".into()), Some("1".into())));
         assert_eq!(sim.calls().iter().filter(|(kind, _)| *kind == "prepare").count(), prepares);
     }
+}
+
+#[test]
+fn an_unanswered_execute_is_fenced_and_repeated_if_its_session_began_after_a_split() {
+    let mut sim = ClientSim::ready(1);
+    sim.cluster().split(1, 2);
+    sim.on("execute", Act::Keep);
+    let op = sim.begin(increment(&[7]), 5000);
+    sim.run(50);
+    sim.cluster().record();
+    // Unlike a real leader, the fake group cannot tell such a session from an expired one.
+    sim.daemons[0].rule = Some(Box::new(|request| {
+        let is_fence = matches!(&request.body, RequestBody::Command(bytes)
+            if matches!(decode_whole(bytes, "Command"), Ok(Command::Resolve { .. })));
+        (is_fence && request.group == GroupId(2)).then_some(Act::Answer(Outcome::NeverApplies))
+    }));
+    assert_eq!(verdict(sim.end(op)), numbers(1, 1));
+    sim.release(0);
+    assert_eq!(sim.stored(7), Some("1".into()));
 }
 
 #[test]

@@ -117,7 +117,7 @@ fn valid_replicas(replicas: &[NodeId], nodes: &BTreeSet<NodeId>) -> Result<(), D
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use core::net::SocketAddr;
 
     use super::super::{GroupView, NodeState};
@@ -130,7 +130,7 @@ mod tests {
         NodeId([number; 16])
     }
 
-    fn map(count: u32) -> PartitionMap {
+    pub(in super::super) fn map(count: u32) -> PartitionMap {
         let record = |number| NodeRecord {
             info: NodeInfo::new(
                 node(number),

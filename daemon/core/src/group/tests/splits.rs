@@ -253,3 +253,11 @@ fn preparation_is_undone_when_a_split_is_no_longer_requested() {
     assert!(!store.rows().is_split_prepared(at, new) && store.keys().view(b"foo").is_some());
     assert_eq!(alone.group.splitter.poll_timeout(), None);
 }
+
+#[test]
+fn leader_that_has_missed_a_split_does_not_rule_out_a_write_of_the_new_group() {
+    let mut deposed = Alone::new(0, 16_383);
+    let session = SessionId { group: GroupId(2), index: LogIndex(100) };
+    let fence = Command::Resolve { session, seq: 1, key: Bytes::from_static(b"foo") };
+    assert_eq!(deposed.ask(RequestBody::Command(RequestBody::command(&fence))), Outcome::SessionExpired);
+}

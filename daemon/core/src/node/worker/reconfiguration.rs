@@ -64,6 +64,7 @@ impl Worker {
     /// outdated.
     pub(in crate::node) fn forget_cluster(&mut self) {
         self.map = None;
+        self.review_splits();
         self.tombstones.clear();
         self.remote_views.clear();
         self.integrity = Integrity::default();
@@ -102,6 +103,7 @@ impl Worker {
             journal.store_map(map);
         }
         self.map = Some(Arc::clone(map));
+        self.review_splits();
         self.limiter.handle_map(map);
         self.groups.values_mut().for_each(|group| group.on_map(map, &mut self.outputs));
     }
@@ -125,6 +127,9 @@ impl Worker {
             || self.groups.get(&id).is_some_and(|group| self.is_short(group) || group.is_held_up_by_disks(now, node)))
         {
             return;
+        }
+        if let ViewMessage::Begun { start, .. } = &message {
+            self.note_split(start);
         }
         self.dirty.insert(id);
         match (message, self.groups.get_mut(&id)) {
@@ -175,7 +180,7 @@ impl Worker {
             }
             (_, Some(part)) => &part.replicas,
             (Some(known), None) => &known.replicas,
-            (None, None) => &[],
+            (None, None) => self.splits.view_of(id).map_or(&[], |view| &view.replicas),
         }
     }
 
@@ -353,6 +358,7 @@ impl Worker {
         if let Some(map) = &self.map {
             group.on_map(map, &mut self.outputs);
         }
+        self.note_split(&group.began());
         self.timers.set(id, group.poll_timeout());
         self.dirty.insert(id);
         self.groups.insert(id, group);

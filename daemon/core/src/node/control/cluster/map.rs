@@ -1,5 +1,5 @@
 //! Keeps the partition map current. Replicas of the directory read it from their log. Other nodes learn the epoch from the
-//! gossiped beacon, and pull the changes from a peer.
+//! gossiped beacon, and pull the changes from a peer. A node also tells its peers of the splits that its map lacks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use haystack_wire::sorted::SortedSet;
 use super::{Cluster, on_removed};
 use crate::directory::deltas;
 use crate::group::{Group, Machine};
+use crate::mutation::mutated;
 use crate::node::control::Context;
 
 /// How often a node checks whether its map is out of date.
@@ -120,13 +121,13 @@ impl Cluster {
         if self.beacon.coordinator != before {
             self.events.publish(cx.now, ClusterEvent::Coordinator { leader: self.beacon.coordinator });
         }
-        if self.beacon.epoch > self.epoch() && pulls_maps(cx, self.beacon.history) {
+        if self.beacon.epoch > self.epoch() && self.pulls_maps(cx, self.beacon.history) {
             self.pull_map(cx, from);
         }
     }
 
     pub(super) fn on_map_from_peer(&mut self, cx: &mut Context<'_>, map: PartitionMap) {
-        if self.id() == Some(map.cluster) && pulls_maps(cx, map.history) {
+        if self.id() == Some(map.cluster) && self.pulls_maps(cx, map.history) {
             self.adopt_map(cx, map);
         }
     }
@@ -162,31 +163,35 @@ impl Cluster {
                 ViewMessage::Ask { group: GroupId::DIRECTORY },
             );
         }
-        if (awaits_first || self.beacon.epoch > self.epoch()) && pulls_maps(cx, self.beacon.history) {
+        if (awaits_first || self.beacon.epoch > self.epoch()) && self.pulls_maps(cx, self.beacon.history) {
             self.pull_map(cx, None);
         }
+        for start in cx.worker.splits.views().to_vec() {
+            cx.worker.send_view(self.linked_members(cx), ViewMessage::Begun { start, leader: None });
+        }
+    }
+
+    fn linked_members(&self, cx: &Context<'_>) -> Vec<NodeId> {
+        cx.transport.peers().map(|(_, node)| node).filter(|node| self.bootstrap.is_member(*node)).collect()
     }
 
     /// Requests the map from `preferred` if it is reachable, and otherwise from any linked member.
     fn pull_map(&mut self, cx: &mut Context<'_>, preferred: Option<NodeId>) {
         let peers = self.membership.liveness(cx.now, cx.transport);
-        let members: Vec<NodeId> = cx
-            .transport
-            .peers()
-            .map(|(_, node)| node)
-            .filter(|node| self.bootstrap.is_member(*node))
-            .collect();
+        let members = self.linked_members(cx);
         let source =
             preferred.filter(|node| peers.reaches(*node)).or_else(|| peers.pick(&members, &mut self.rng));
         let pull = DirectoryMessage::MapPull { held: self.epoch() };
         cx.transport.send_control(cx.now, source.as_slice(), &PeerMessage::Directory(pull));
     }
-}
 
-/// Whether the node fetches maps of `history` from peers. It does if it has no replica of the directory, or if its
-/// replica is in an older history that a forced recovery has replaced.
-fn pulls_maps(cx: &Context<'_>, history: HistoryId) -> bool {
-    cx.worker.group(GroupId::DIRECTORY).is_none_or(|own| own.history() < history)
+    /// Whether the node fetches maps of `history` from peers. It does unless its replica of the directory will get them: a
+    /// forced recovery may have replaced that replica's history, and without a leader its log stands still.
+    fn pulls_maps(&self, cx: &Context<'_>, history: HistoryId) -> bool {
+        let Some(own) = cx.worker.group(GroupId::DIRECTORY) else { return true };
+        let is_stalled = own.leader().is_none() && !mutated!(self.config(), SplitAwaitsDirectory);
+        own.history() < history || own.history() == history && is_stalled
+    }
 }
 
 /// Sends the map to the replicas of split partitions without waiting for gossip, because their clients need it.
