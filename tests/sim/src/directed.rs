@@ -162,6 +162,7 @@ table! {
         HistoryDroppedSilently => with_seed_0(operations::a_watcher_that_oversleeps),
         SplitAwaitsDirectory => in_both_modes(unpublished::a_split_that_is_not_published),
         SplitAwaitsDirectory => in_both_modes(unpublished::a_publication_that_a_directory_replica_misses),
+        UndoneSplitServes => in_both_modes(unpublished::a_split_that_a_recovery_undoes),
         SplitsHotSlot => once(splits::a_load_on_one_hash_tag),
         DominantSlotKeepsNeighbours => once(splits::a_backlog_in_one_hash_tag),
         SplitIgnoresSpans => once(splits::a_load_on_one_queue),

@@ -314,6 +314,8 @@ mutations! {
         SplitAtOnce,
         /// A node routes to the new half of a split only once it has the published map from the directory.
         SplitAwaitsDirectory,
+        /// The new half of an unpublished split keeps serving after a forced recovery has undone the split.
+        UndoneSplitServes,
     }
     /// Mutations of large commits.
     STAGING {

@@ -26,6 +26,7 @@ use super::reconfiguration::Placement;
 use super::replica::Applying;
 use super::{Group, Machine, Out, Sink};
 use crate::broadcast::Role;
+use crate::mutation::mutated;
 use crate::store::Store;
 
 impl Group {
@@ -211,6 +212,9 @@ impl Group {
             // The map predates the split that created this group, or a recovered directory has lost that split.
             None => {
                 self.reconfiguration.mapped = None;
+                if self.is_superseded_in(map) && !mutated!(self.replica, UndoneSplitServes) {
+                    self.retire(None, sink);
+                }
                 return;
             }
         };
@@ -219,6 +223,13 @@ impl Group {
         if (history, view) > (self.history(), self.view()) && !replicas.contains(&self.replica.me) {
             self.retire(None, sink);
         }
+    }
+
+    /// Whether the map gives this replica's slots to a later history. The directory records a history together with its
+    /// splits, so for a group that the map lacks, this means that a forced recovery has undone the split that created it.
+    pub(crate) fn is_superseded_in(&self, map: &PartitionMap) -> bool {
+        let owner = self.slots().and_then(|slots| map.partition_of(slots.first));
+        owner.is_some_and(|owner| owner.history > self.history())
     }
 
     /// Runs the timers of view changes.

@@ -247,9 +247,9 @@ impl Worker {
     pub(super) fn on_retired(&mut self, now: Instant, id: GroupId, next: Option<ViewStart>) {
         let Some(mut old) = self.groups.remove(&id) else { return };
         // Such a replica may hold acknowledged writes that its group has lost, so the journal saves it in quarantine.
-        let overruled = old.broadcast().is_contradicted()
-            || old.votes()
-                && next.iter().chain(&self.mapped_view(id)).any(|view| view.history > old.history());
+        let is_superseded = next.iter().chain(&self.mapped_view(id)).any(|view| view.history > old.history())
+            || self.map.as_ref().is_some_and(|map| map.partition(id).is_none() && old.is_superseded_in(map));
+        let overruled = old.broadcast().is_contradicted() || old.votes() && is_superseded;
         if let Some(journal) = &mut self.journal {
             journal.handle_removed(now, &mut old, overruled);
         }

@@ -72,6 +72,42 @@ pub(crate) fn a_publication_that_a_directory_replica_misses(seed: u64, mutations
     use_new_client(sim, late)
 }
 
+/// Two replicas split the only partition while they are cut off from all other nodes. The partition is recovered on the third,
+/// with all its slots. When the network heals, the new half must stop, since no other client would see its writes.
+pub(crate) fn a_split_that_a_recovery_undoes(seed: u64, mutations: Mutations) -> Check {
+    let sim = &mut start(seed, 3, mutations)?;
+    sim.world.stop_clients();
+    let leader = sim.world.leading_host();
+    let holds = |at: &usize| *at != leader && sim.world.replica(*at, GroupId(1)).is_some();
+    let [follower, survivor] = Vec::from_iter(sim.world.daemons().filter(holds))[..] else {
+        unreachable!("the partition has three replicas")
+    };
+    let pair = [leader, follower];
+    lab::keep_links(sim, |from, to| {
+        !(pair.contains(&from) && to == survivor || from == survivor && pair.contains(&to))
+    });
+    order_split(sim)?;
+    step_until(sim, "the partition has split", |world| has_new_half(world, &pair))?;
+    lab::keep_links(sim, |from, to| pair.contains(&from) == pair.contains(&to));
+    sim.pass(15 * SECONDS)?;
+    ensure!(!is_published(&sim.world), Live, "the directory has heard of the split");
+
+    sim.monitor.is_disabled = true;
+    let history = sim.world.replica(survivor, GroupId(1)).expect("the survivor has a replica").history();
+    let target = AdminTarget::Node(sim.world.id_at(survivor).expect("the survivor runs"));
+    let is_done = lab::submit_request(sim, target, &AdminRequest::Recover { group: GroupId(1), history })?;
+    ensure!(is_done, Live, "the recovery is refused: {}", sim.world);
+    sim.pass(5 * SECONDS)?;
+    sim.world.net.reset_links(|_| true);
+    sim.pass(15 * SECONDS)?;
+    ensure!(!has_new_half(&sim.world, &pair), Linearizable, "two groups serve the same slots: {}", sim.world);
+    Ok(())
+}
+
+fn has_new_half(world: &World, hosts: &[usize]) -> bool {
+    hosts.iter().any(|at| world.replica(*at, GroupId(2)).is_some())
+}
+
 fn start(seed: u64, degree: u32, mutations: Mutations) -> Result<Cluster, Violation> {
     let mut scenario = scenario(seed, 1, mutations);
     scenario.shape.founders = 6;
