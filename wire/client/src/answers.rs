@@ -68,6 +68,7 @@ impl Answered<'_> {
     /// Handles the answer to an [`Operation`], an `Open` or a `Close`.
     #[inline]
     pub(super) fn on_plain(mut self, outcome: &mut Outcome) -> Step {
+        self.discount_fence(outcome);
         let op = &*self.entry.op;
         Step::Answer(match (&op.work, outcome) {
             (Work::Open, Outcome::Opened { session }) => return Step::Opened(*session),
@@ -116,6 +117,7 @@ impl Answered<'_> {
     /// Handles the answer to a call or query. `retry` is the configured timeout of an attempt.
     #[inline]
     pub(super) fn on_data(mut self, now: Instant, outcome: &mut Outcome, retry: Duration) -> Step {
+        self.discount_fence(outcome);
         let op = &mut *self.entry.op;
         if matches!((op.work.data(), &*outcome), (Some(Data::Part(_)), Outcome::Response(_))) {
             // Only the other attempts of a `Prepare` can still take locks that the client does not know of.
@@ -255,6 +257,18 @@ impl Answered<'_> {
             };
         }
         Step::Fail(Error::SessionExpired { ticket, maybe_applied })
+    }
+
+    /// A group cannot rule out a write in the session of a younger group: that may have been split off from it, and have applied
+    /// the write. A deposed leader of 0.6.0 does so nevertheless, although all it knows is that it lacks the session.
+    #[inline]
+    fn discount_fence(&self, outcome: &mut Outcome) {
+        let op = &*self.entry.op;
+        if matches!(outcome, Outcome::NeverApplies)
+            && op.ticket().is_some_and(|it| it.session.group > op.group)
+        {
+            *outcome = Outcome::SessionExpired;
+        }
     }
 
     /// Settles the unanswered attempts of a write whose session is unknown to the new half of a split. That group answers a
