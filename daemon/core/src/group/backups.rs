@@ -59,7 +59,7 @@ struct Attempt {
     state: State,
     /// The time of the last request for this attempt.
     used: Instant,
-    /// `None` for a single key. Any reader may freeze one, so that must not slow writes.
+    /// `None` if the attempt must not slow writes: it has been read, or it is of a single key, which any reader may freeze.
     reading: Option<Reading>,
 }
 
@@ -240,6 +240,7 @@ impl Backups {
             (Step::Renew { is_read }, _) => {
                 if *is_read {
                     store.backups().acknowledge(id);
+                    attempt.reading = None;
                 }
                 Some(BackupReply::Done)
             }

@@ -36,6 +36,8 @@ const LONG_PAUSE: Duration = Duration::from_secs(4);
 const LEVEL_DELAY: Duration = Duration::from_millis(400);
 /// How often probes are repeated after a hold has expired. A leader delays large commits for a second after each probe.
 const REPROBE_PERIOD: Duration = Duration::from_millis(400);
+/// A leader accepts probes again within this time after a hold has expired.
+const COOLDOWN_MAX: Duration = HOLD_MAX.saturating_mul(5);
 /// The maximum number of one partition's probes in flight. It covers the longest round trip that a hold can outlast.
 const PROBES_MAX: usize = 8;
 /// The maximum number of page reads and transaction lookups that are in flight or whose results the caller has not
@@ -169,6 +171,8 @@ pub struct Backup {
     /// Why earlier attempts failed.
     failures: Vec<BackupError>,
     first_failure_at: Option<Instant>,
+    /// Until this time, a failed probe may only have waited for the cool-down after an expired hold.
+    cooldown_end: Instant,
     retry_period: Duration,
     parts: Vec<Part>,
     /// Requests to send at once.
@@ -195,6 +199,7 @@ impl Backup {
             phase: Phase::Waiting(Instant::ZERO),
             failures: Vec::new(),
             first_failure_at: None,
+            cooldown_end: Instant::ZERO,
             retry_period: Duration::ZERO,
             parts: Vec::new(),
             urgent: VecDeque::new(),
@@ -306,7 +311,9 @@ impl Backup {
                 Err(BackupError::TooSlow)
             }
             // The cool-down after an expired hold may outlast a probe's timeout.
-            Err(error) if is_first && self.was_slow() && is_transient(&error) => Err(BackupError::TooSlow),
+            Err(error) if is_first && now < self.cooldown_end && is_transient(&error) => {
+                Err(BackupError::TooSlow)
+            }
             Err(error) if !is_first && is_transient(&error) => Err(BackupError::Unstable),
             Err(error) => Err(BackupError::Request(slots, error)),
         };
@@ -506,6 +513,9 @@ impl Backup {
     fn fail(&mut self, error: BackupError, now: Instant) {
         let attempts = self.failures.len() as u32 + 1;
         let is_overdue = now - *self.first_failure_at.get_or_insert(now) >= self.retry_period;
+        if error == BackupError::TooSlow && !matches!(self.phase, Phase::Probing { .. }) {
+            self.cooldown_end = now + COOLDOWN_MAX;
+        }
         let pause = match error {
             _ if attempts >= QUICK_ATTEMPTS && is_overdue => None,
             BackupError::Forbidden | BackupError::Request(..) => None,

@@ -41,12 +41,13 @@ impl Reading {
         }
     }
 
-    fn time_left(&self, now: Instant) -> Duration {
-        let elapsed = now.saturating_since(self.began);
+    /// How long the rest will take. `None` after [`COPY_MAX`], so that a slow reader cannot limit writes for longer.
+    fn time_left(&self, now: Instant) -> Option<Duration> {
+        let elapsed = Some(now.saturating_since(self.began)).filter(|elapsed| *elapsed <= COPY_MAX)?;
         // The size is an estimate, so some work is always assumed to remain.
         let left = self.size.saturating_sub(self.done).max(self.size / 16);
         let millis = (elapsed.as_millis() as u64).saturating_mul(left).checked_div(self.done);
-        millis.map_or(elapsed.max(PHASE_GUESS), Duration::from_millis).min(COPY_MAX)
+        Some(millis.map_or(elapsed.max(PHASE_GUESS), Duration::from_millis).min(COPY_MAX))
     }
 }
 
@@ -89,7 +90,7 @@ impl Group {
             .attempts
             .iter()
             .filter(|attempt| !matches!(attempt.state, State::Ended(_)) && now < attempt.used + SILENCE_MAX);
-        let time_left = active.filter_map(|attempt| Some(attempt.reading.as_ref()?.time_left(now))).max();
+        let time_left = active.filter_map(|attempt| attempt.reading.as_ref()?.time_left(now)).max();
         let rate_min = per_second(log.tails().transfer, COPY_MAX).max(1);
         let is_paced = room.is_some() && self.replica.leads() && !mutated!(self.replica, BackupUnpaced);
         backups.pace.rate =
@@ -114,8 +115,9 @@ mod tests {
     fn time_left_extrapolates_the_pages_read() {
         let now = Instant::ZERO + Duration::from_secs(2);
         let mut reading = Reading::new(Instant::ZERO, 1000);
-        assert_eq!(reading.time_left(now), PHASE_GUESS);
+        assert_eq!(reading.time_left(now), Some(PHASE_GUESS));
         reading.advance(&Step::Read { after: Some("k".into()), limit: 100 });
-        assert_eq!(reading.time_left(now), Duration::from_secs(18));
+        assert_eq!(reading.time_left(now), Some(Duration::from_secs(18)));
+        assert_eq!(reading.time_left(now + COPY_MAX), None);
     }
 }
