@@ -38,6 +38,8 @@ levels! {
     9 => {
         /// The concern of a node that is in memory mode without having been told so. Only the receiver must support it.
         MemoryModeConcern,
+        /// Flushes that spare named locks: `Flush::spares_locks`, `Query::ListFlushable` and `Test::Flushable`.
+        SparedLocks,
     }
 }
 

@@ -1,4 +1,4 @@
-//! The value of a named lock, by which a leader tells the lock from cached data.
+//! The value of a named lock, by which evictions and flushes tell the lock from data.
 //!
 //! The value is a label, a space and 32 hexadecimal digits. The first eight digits are fixed, and the others random. Since
 //! the mark lies in the value, it passes through logs, snapshots and backups of every format.

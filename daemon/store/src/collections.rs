@@ -208,16 +208,12 @@ impl<'a> Collections<'a> {
     pub fn can_free_garbage(self) -> bool {
         let next = || self.0.table(Table::Garbage).iter(None).next();
         self.garbage() > 0
-            && !self
-                .0
-                .overlays
-                .backups
-                .iter()
-                .any(|backup| next().is_some_and(|row| backup.needs_garbage(&row)))
-            && self.0.overlays.bytes() <= self.0.limits.overlay / 4
+            && (self.0.limits.is_memory_wanted
+                || !self.0.overlays.backups.iter().any(|it| next().is_some_and(|row| it.needs_garbage(&row)))
+                    && self.0.overlays.bytes() <= self.0.limits.overlay / 4)
     }
 
-    fn garbage_ids(self) -> impl Iterator<Item = CollectionId> {
+    pub(super) fn garbage_ids(self) -> impl Iterator<Item = CollectionId> {
         self.0
             .table(Table::Garbage)
             .iter(None)

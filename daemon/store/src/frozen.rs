@@ -105,6 +105,8 @@ pub(super) struct Frozen {
     pub(super) is_freeing_garbage: bool,
     /// The bytes of such rows that have been saved.
     garbage_bytes: u64,
+    /// The bytes that ticks have added to a snapshot by freeing flushed keys and their collections.
+    pub(super) discarded_bytes: u64,
     /// How far a checkpoint has been read: the number of a tree (0 for the records, then the tables) and a key in that
     /// tree. The sessions and all earlier records are no longer needed. Always `None` in a snapshot.
     cursor: Option<(usize, Bytes)>,
@@ -124,6 +126,7 @@ impl Frozen {
             session_bytes: 0,
             is_freeing_garbage: false,
             garbage_bytes: 0,
+            discarded_bytes: 0,
             cursor: None,
         })
     }

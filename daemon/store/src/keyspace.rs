@@ -3,6 +3,7 @@
 mod addition;
 mod census;
 mod commit;
+mod discarded;
 mod eviction;
 mod expiry;
 mod flush;
@@ -39,11 +40,14 @@ pub struct Keyspace {
     pub(super) locker: Locker,
     pub(super) editor: Editor,
     pub(super) recorder: Recorder,
+    /// Whether the deleted collections may include flushed ones. It is not replicated, and only affects local snapshots.
+    has_flushed_garbage: bool,
 }
 
 impl Keyspace {
     pub(super) fn new(rows: Rows) -> Self {
-        Self { locker: Locker::of(&rows), editor: Editor::default(), recorder: Recorder::default(), rows }
+        let (editor, recorder) = Default::default();
+        Self { locker: Locker::of(&rows), editor, recorder, rows, has_flushed_garbage: false }
     }
 
     /// See [`Rows::divide`].
@@ -52,7 +56,7 @@ impl Keyspace {
         self.locker = Locker::of(&self.rows);
         let editor = self.editor.divide(&self.rows, &rows);
         let recorder = self.recorder.divide(at);
-        Some(Self { locker: Locker::of(&rows), editor, recorder, rows })
+        Some(Self { editor, recorder, ..Self::new(rows) })
     }
 
     pub(super) const fn locks(&self) -> Locks<'_> {

@@ -99,6 +99,7 @@ mod layout;
 mod limits;
 mod locks;
 mod machine;
+mod named_locks;
 mod overlays;
 mod pending;
 mod pins;

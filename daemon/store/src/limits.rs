@@ -40,6 +40,9 @@ pub struct Limits {
     pub overlay: u64,
     /// Whether the feeds of all partitions on the node exceed their budget, which leaves less room for posts.
     pub are_feeds_crowded: bool,
+    /// Whether a write waits for memory on a node of this partition. Flushed keys and deleted collections are then freed even
+    /// if a frozen state needs them.
+    pub is_memory_wanted: bool,
     /// The size of the slices that this replica asks for as the home of a large commit. Tests use tiny ones.
     pub slice_work: u32,
     /// Deliberate bugs for mutation testing. Empty in production.
@@ -56,6 +59,7 @@ impl Default for Limits {
             sessions: 100_000,
             pinned: PINNED_LIMIT,
             are_feeds_crowded: false,
+            is_memory_wanted: false,
             overlay: 256 * 1024 * 1024,
             slice_work: SLICE_WORK_MAX,
             mutations: Mutations::none(),

@@ -202,11 +202,11 @@ impl Store {
         self.keys.rows.memory_of_tables([Table::Parts]) + garbage + self.keys.flushed_bytes()
     }
 
-    /// The part of [`Self::bytes`] that is garbage, and about to be freed. Without cache rules, only that of flushed keys
-    /// is known.
+    /// The part of [`Self::bytes`] that is garbage, and is freed at the latest when a write needs it. Without cache rules,
+    /// only that of flushed keys is known.
     pub fn freeing_bytes(&self) -> u64 {
-        let flushed = if self.keys.can_free_flushed() { self.keys.flushed_bytes() } else { 0 };
-        flushed + if self.collections().can_free_garbage() { self.keys.rows.garbage_bytes() } else { 0 }
+        self.keys.flushed_bytes()
+            + if self.collections().can_free_garbage() { self.keys.rows.garbage_bytes() } else { 0 }
     }
 
     /// How many sessions are open.

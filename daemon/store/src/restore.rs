@@ -4,6 +4,7 @@ mod loader;
 mod long;
 
 use bytes::Bytes;
+use haystack_instrument::mutation::mutate;
 use haystack_wire::codec::{Decode, DecodeError, Reader};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::COUNTER_LIMIT;
@@ -175,6 +176,7 @@ impl Restore {
             }
         }
         self.store.keys.locker = Locker::of(&self.store.keys.rows);
+        mutate!(self.store.limits(), RestoreForgetsLocks => self.store.keys.rows.named_locks = Default::default());
         Ok(self.store)
     }
 
@@ -285,8 +287,13 @@ impl Restore {
         if let Some(table) = table.filter(|table| !Table::SEPARATE.contains(table)) {
             return self.take_column(reader, table);
         }
+        let rows = &mut self.store.keys.rows;
         let records = core::iter::from_fn(|| {
-            (reader.remaining() > 0).then(|| read_record(reader, &self.store.keys.rows, table))
+            let record = (reader.remaining() > 0).then(|| read_record(reader, rows, table))?;
+            if let (None, Ok((key, _, value, _))) = (table, &record) {
+                rows.named_locks.note(key, false, Some(value.value()));
+            }
+            Some(record)
         });
         loader.push(records, from, until, left)
     }
@@ -317,6 +324,7 @@ impl Restore {
             return Ok(());
         };
         check_record(rows, table, key, version)?;
+        rows.named_locks.note(key, false, table.is_none().then_some(&value));
         let large = if is_patched {
             Large::patched(key, &value, BlockSum::of(&value))
         } else {

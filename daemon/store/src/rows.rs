@@ -16,6 +16,7 @@ use crate::caches::{Caches, Summary, Weight};
 use crate::digest::{Digest, KeyHash};
 use crate::journal::Journal;
 use crate::limits::Limits;
+use crate::named_locks::NamedLocks;
 use crate::overlays::Overlays;
 use crate::records::Records;
 use crate::removals::Removals;
@@ -36,6 +37,7 @@ pub struct Rows {
     pub(super) clock: u64,
     pub(super) trees: Trees,
     pub(super) tombstones: Tombstones,
+    pub(super) named_locks: NamedLocks,
     pub(super) removals: Removals,
     /// The running digest of the slot range, records and tables. Sessions have a separate digest.
     pub(super) digest: Digest,
@@ -62,6 +64,7 @@ impl Rows {
             clock: 0,
             trees: Trees::new(group, shape, &limits),
             tombstones: Tombstones::default(),
+            named_locks: NamedLocks::default(),
             removals: Removals::new(SlotRange { first, last }, LogIndex::ZERO),
             digest: Digest::new(group, first, last),
             overlays: Overlays::default(),
@@ -149,6 +152,11 @@ impl Rows {
     pub(super) fn is_flushed(&self, key: &[u8]) -> bool {
         !self.tombstones.is_empty()
             && self.records().get(key).is_some_and(|it| self.tombstones.hide(key, it.version))
+    }
+
+    /// Whether the key's record is that of a named lock.
+    pub fn is_named_lock(&self, key: &[u8]) -> bool {
+        self.named_locks.contains(key)
     }
 
     /// The version for writes of the entry being applied.
@@ -240,6 +248,10 @@ impl Rows {
         let mut old_summary = None;
         let old = self.trees.update(table, key, &mut self.digest, |old, digest| {
             old_summary = old.filter(|_| is_tallied).map(|old| Summary::of(old.value));
+            if table.is_none() {
+                let was_lock = old.is_some_and(|old| self.named_locks.has_value(old.value));
+                self.named_locks.note(key, was_lock, value.map(|it| it.value()));
+            }
             let previous = old.map(|old| (old.version, old.value.len()));
             if let Some(value) = value {
                 return (change.put(old, value, digest), previous);
@@ -315,15 +327,24 @@ impl Rows {
             && self.table(Table::Heads).get(key).is_some();
         let mut change = Changing::new(None, key, version, &mut self.overlays);
         let mut old_len = None;
+        let mut was_lock = false;
         let mut old_summary = None;
         let effect = self.trees.update(None, key, &mut self.digest, |old, digest| {
             old_len = old.map(|old| old.value.len());
+            was_lock = old.is_some_and(|old| self.named_locks.has_value(old.value));
             old_summary = old.filter(|_| self.caches.is_some()).map(|old| Summary::of(old.value));
             match &long {
                 Some(long) => (change.put(old, Contents::Shared(long), digest), Effect::Written),
                 None => change.decide(old, is_collection, write, digest),
             }
         });
+        match (&effect, *write) {
+            (Effect::Mismatch { .. }, _) => {}
+            (_, BorrowedChange::Put { value, .. } | BorrowedChange::Cas { value, .. }) => {
+                self.named_locks.note(key, was_lock, Some(value))
+            }
+            (_, BorrowedChange::Delete { .. }) => self.named_locks.note(key, was_lock, None),
+        }
         self.stats.writes += 1;
         self.count_work(None);
         if let Effect::Deleted { previous: Some(previous) } = effect {

@@ -18,6 +18,7 @@ use crate::Feature;
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups, large_commits};
 use crate::lab::redis::eviction::popularity;
+use crate::lab::redis::flushes as redis_flushes;
 use crate::lab::redis::{
     batching, blocking, chains, eviction, executors, multiplexing, progress, pubsub, resends, scripts,
     separate_keys, sharing, threads, tracking, unpublished, watches, withdrawal, zones,
@@ -254,6 +255,11 @@ table! {
         FlushedTwice => once(flushes::a_flush_that_is_repeated),
         FlushIgnoresLocks => once(flushes::a_flush_behind_a_lock),
         SplitDropsTombstones => once(flushes::a_split_behind_a_flush),
+        SplitForgetsLocks => once(flushes::a_flush_behind_a_split),
+        RestoreForgetsLocks => once(flushes::a_flush_behind_a_restart),
+        FlushedPageUnguarded => with_seed_0(redis_flushes::a_lock_that_takes_a_listed_name),
+        FrozenStateStarvesWrites => over_seeds(redis_flushes::a_flush_during_a_backup),
+        _ => over_seeds(redis_flushes::a_flush_during_a_copy),
         AddedTwice => once(additions::an_addition_that_is_repeated),
         AdditionIgnoresType => once(additions::an_addition_behind_a_string),
         AdditionIgnoresLock => once(additions::an_addition_behind_a_lock),
@@ -325,6 +331,8 @@ table! {
         FenceOnlySamePartition => Workload::Combined([Feature::Redis, Feature::StalledDisks]),
         FlushHidesLaterWrites => Workload::Combined([Feature::Flushes, Feature::Upgrade]),
         EvictionIgnoresGoal => Workload::Combined([Feature::Eviction, Feature::Operations]),
+        LocksFlushed => Workload::Combined([Feature::Flushes, Feature::Locks]),
+        LocksListedForFlush => Workload::Combined([Feature::Flushes, Feature::Locks]),
         LocksEvicted => Workload::Combined([Feature::Locks, Feature::Eviction]),
     }
 }

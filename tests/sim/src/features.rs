@@ -185,7 +185,7 @@ features! {
     /// Redis clients fill a database, and change its eviction policy.
     Policies = "policies", 75 %, needs [Redis, Eviction],
         sets "maxmemory-policy", shown by "redis/evicted_by_policy";
-    /// Redis clients log in, and some flush their keys.
+    /// Redis clients log in, and some flush their keys, or the prefix of the native locks.
     Flushes = "flushes", 50 %, needs [Redis],
         sets "resp_users", shown by "operations/keys_flushed redis/keys_found_flushed";
     /// Ordinary commands go to the bulk lane, and may wait for memory.

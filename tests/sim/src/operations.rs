@@ -17,7 +17,7 @@ pub(crate) mod expiry;
 pub(crate) mod io;
 pub(crate) mod large;
 pub(crate) mod listings;
-mod locks;
+pub(crate) mod locks;
 mod mixed;
 mod overflow;
 mod reference;

@@ -29,6 +29,7 @@ mod histories;
 mod interpreters;
 mod ledger;
 pub(crate) mod libraries;
+mod lock_flushes;
 mod messages;
 mod models;
 mod notifications;

@@ -111,9 +111,9 @@ pub(super) fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
         Query::Read { keys } | Query::Observe { keys } => (keys, &[], [None; 2]),
         Query::Wait { keys, .. } => (&[], keys, [None; 2]),
         Query::Count { .. } | Query::Census { .. } => (&[], &[], [None; 2]),
-        Query::List { prefix, after, .. } | Query::ListTyped { prefix, after, .. } => {
-            (&[], &[], [Some(prefix), after.as_ref()])
-        }
+        Query::List { prefix, after, .. }
+        | Query::ListTyped { prefix, after, .. }
+        | Query::ListFlushable { prefix, after, .. } => (&[], &[], [Some(prefix), after.as_ref()]),
         Query::Watch { pattern, .. } | Query::ChangesTyped { pattern, .. } => {
             (&[], &[], [Some(pattern.bytes()), None])
         }

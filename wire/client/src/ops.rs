@@ -259,6 +259,7 @@ impl Op {
                 Some(Data::Query(
                     Query::List { slots, .. }
                     | Query::ListTyped { slots, .. }
+                    | Query::ListFlushable { slots, .. }
                     | Query::Watch { slots, .. }
                     | Query::ChangesTyped { slots, .. },
                 )),

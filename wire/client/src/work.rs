@@ -236,6 +236,7 @@ impl Data {
             Self::Query(
                 Query::List { slots, .. }
                 | Query::ListTyped { slots, .. }
+                | Query::ListFlushable { slots, .. }
                 | Query::Watch { slots, .. }
                 | Query::ChangesTyped { slots, .. }
                 | Query::Count { slots },

@@ -15,7 +15,7 @@
 //! | 16 to 24, 26 | A `data::Call` |
 //! | 25 | A `large::LargeCall` follows |
 //! | 30, 31 | A `turn::Envelope`, within which 29 marks a filter |
-//! | 32 to 36, 47 to 50 | A `data::Query` |
+//! | 32 to 36, 47 to 50, 63 | A `data::Query` |
 //! | 37 to 39 | A `turn::TurnRequest` |
 //! | 40 to 46, 52 to 54 | A `backup::BackupRequest` |
 //! | 56 | A `forward::ForwardRequest` follows |

@@ -368,6 +368,17 @@ pub enum Query {
         /// Whether to return the values of strings.
         values: bool,
     },
+    /// Like [`Self::List`] without values, but omits [named locks](crate::named_lock). It needs feature level 9.
+    ListFlushable {
+        /// See [`Self::List`].
+        slots: SlotRange,
+        /// Return only keys with this prefix.
+        prefix: Bytes,
+        /// Return only keys after this one.
+        after: Option<Bytes>,
+        /// Approximate bytes to examine.
+        limit: u32,
+    },
     /// Counts a partition's keys by database. Answered by [`Response::Census`].
     Census {
         /// Any slot of the partition. The slot of one of databases 1 to 15 asks about that database alone, unless it is
@@ -549,7 +560,7 @@ pub enum Response {
     HistoryLost,
     /// [`WATCHERS_MAX`] or [`PATTERN_BYTES_MAX`] is reached.
     TooManyWatchers,
-    /// The listing found only expired keys up to this key. The client continues after it.
+    /// The listing found only expired or omitted keys up to this key. The client continues after it.
     Skipped(Bytes),
     /// The state of the keys, in the order of the request.
     Observed {

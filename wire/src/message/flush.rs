@@ -1,15 +1,20 @@
 //! Deletes whole databases, or prefixes in them, with one log entry per partition (docs/internals/partitions.md#flushes).
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 
 use super::caches::{PREFIX_BYTES_MAX, Scope};
-use super::format::{Many, Plain, record};
+use super::format::{Format as _, Many, Plain};
+use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::database::{Database, reserved_prefix};
 use crate::ids::Slot;
 use crate::internal::claimed_queue;
+use crate::slot::SLOTS;
 
 /// The most scopes of one flush.
 const SCOPES_MAX: usize = 1024;
+const SCOPES: Many<Plain> = Many::of(SCOPES_MAX, 2, Plain);
+/// The bit of the encoded slot that holds [`Flush::spares_locks`]. Without it, a flush has the bytes of feature level 8.
+const SPARES_LOCKS: u16 = 1 << 15;
 
 /// What a `Call::Flush` deletes: the keys of some scopes in one partition, and the claims on those keys.
 ///
@@ -22,6 +27,8 @@ pub struct Flush {
     pub slot: Slot,
     /// The keys.
     pub scopes: Vec<Scope>,
+    /// Whether [named locks](crate::named_lock) stay. This needs feature level 9.
+    pub spares_locks: bool,
 }
 
 impl Flush {
@@ -31,10 +38,10 @@ impl Flush {
             prefixes.into_iter().map(|(database, prefix)| Scope { database, prefix }).collect();
         let fits =
             scopes.len() <= SCOPES_MAX && scopes.iter().all(|scope| scope.prefix.len() <= PREFIX_BYTES_MAX);
-        fits.then_some(Self { slot, scopes })
+        fits.then_some(Self { slot, scopes, spares_locks: false })
     }
 
-    /// Whether the flush deletes a stored key.
+    /// Whether the flush deletes a stored key, unless it spares that as a lock.
     pub fn covers(&self, key: &[u8]) -> bool {
         let key = claimed_queue(key).unwrap_or(key);
         self.scopes.iter().any(|scope| is_in_scope(scope, key))
@@ -47,4 +54,25 @@ pub fn is_in_scope(scope: &Scope, key: &[u8]) -> bool {
         .is_some_and(|name| name.starts_with(&scope.prefix) && reserved_prefix(name).is_none())
 }
 
-record!(Flush { slot: Plain, scopes: Many::of(SCOPES_MAX, 2, Plain) });
+impl Encode for Flush {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        out.put_u16(self.slot.0 | if self.spares_locks { SPARES_LOCKS } else { 0 });
+        SCOPES.put(&self.scopes, out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.slot.encoded_len() + SCOPES.len(&self.scopes)
+    }
+}
+
+impl Decode for Flush {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let marked = reader.u16("Flush.slot")?;
+        let slot = Slot(marked & !SPARES_LOCKS);
+        if slot.0 >= SLOTS {
+            return Err(DecodeError::Invalid("Flush.slot"));
+        }
+        let scopes = SCOPES.get(reader, "Flush.scopes")?;
+        Ok(Self { slot, scopes, spares_locks: marked & SPARES_LOCKS != 0 })
+    }
+}

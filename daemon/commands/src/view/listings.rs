@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::database::{Database, reserved_prefix};
+use haystack_wire::named_lock;
 use serde::{Deserialize, Serialize};
 
 use super::{Cell, View, costs};
@@ -131,28 +132,34 @@ impl View {
     }
 
     /// Deletes the listed keys, and all others in their scope that the view has. The commands that follow thus find none
-    /// of their keys, even if another client has created one since the listing.
+    /// of their keys, even if another client has created one since the listing. Named locks stay: the listings omit them.
     pub(crate) fn flush(&mut self, listings: &[Listing]) -> Result<Reply, Reply> {
-        let mut keys = BTreeSet::new();
+        // Each key, and whether it is listed.
+        let mut keys = BTreeMap::new();
         for listing @ Listing { database, .. } in listings {
             match self.listings.results.get(listing).map(|listed| &**listed) {
                 Some(Listed::Names(names)) if !self.meter.has_room(names.len() * costs::GUESSED_KEY) => {}
-                Some(Listed::Names(names)) => keys.extend(names.iter().map(|name| database.key(name))),
+                Some(Listed::Names(names)) => {
+                    keys.extend(names.iter().map(|name| (database.key(name), true)))
+                }
                 _ => self.misses.list(listing.clone()),
             }
             let prefix = database.key(&Bytes::new());
             let present = self.cells.with_prefix(&prefix).filter(|(_, cell)| cell.entry.is_some());
-            keys.extend(
-                present.map(|(key, _)| key).filter(|key| listing.covers(&key[prefix.len()..])).cloned(),
-            );
+            for (key, _) in present.filter(|(key, _)| listing.covers(&key[prefix.len()..])) {
+                keys.entry(key.clone()).or_insert(false);
+            }
         }
         self.spend((keys.len() + self.cells.len()) as u64, 0)?;
         if !self.misses.listings.is_empty() {
             return Err(self.interrupt());
         }
-        for key in keys {
-            self.require(&key, false)?;
-            self.delete(&key);
+        for (key, is_listed) in keys {
+            // An earlier command may have read a lock without its value, which alone tells it from data.
+            self.require(&key, !is_listed)?;
+            if !self.get(&key).is_some_and(|entry| named_lock::is_owner(&entry.value)) {
+                self.delete(&key);
+            }
         }
         Ok(OK)
     }

@@ -478,6 +478,18 @@ mutations! {
         FlushedTwice,
         /// The new half of a split shows the flushed keys that were not freed yet.
         SplitDropsTombstones,
+        /// A flush's tombstone hides named locks too.
+        LocksFlushed,
+        /// A listing for a flush includes named locks.
+        LocksListedForFlush,
+        /// A paged flush deletes a key that has become a named lock since it was listed.
+        FlushedPageUnguarded,
+        /// A replica that starts from a snapshot or a checkpoint does not know its named locks.
+        RestoreForgetsLocks,
+        /// The new half of a split does not know its named locks.
+        SplitForgetsLocks,
+        /// Flushed keys stay in memory for a frozen state, although writes wait for that memory.
+        FrozenStateStarvesWrites,
         /// A repeated addition is applied again.
         AddedTwice,
         /// An addition replaces a key of another type.

@@ -20,7 +20,7 @@ use haystack_wire::rng::Rng;
 
 use super::{Group, Machine};
 use crate::mutation::mutate;
-use crate::store::{Recency, Rows, Rulebook, Store};
+use crate::store::{Limits, Recency, Rows, Rulebook, Store};
 
 /// The most evictions that are appended and not applied. A partition that decides nothing thus gets no more.
 const UNAPPLIED_MAX: usize = 8;
@@ -69,6 +69,20 @@ impl Group {
     /// The part of [`Self::stored_bytes`] that is deleted already, and about to be freed.
     pub(crate) fn freeing_bytes(&self) -> u64 {
         self.store().map_or(0, Store::freeing_bytes)
+    }
+
+    /// An upper bound on the part of [`Self::stored_bytes`] that is deleted already.
+    pub(crate) fn discarded_bytes_max(&self) -> u64 {
+        self.store().map_or(0, |store| store.keys().discarded_bytes_max())
+    }
+
+    /// Sets [`Limits::is_memory_wanted`], and returns whether that has changed it.
+    pub(crate) fn set_memory_wanted(&mut self, is_memory_wanted: bool) -> bool {
+        mutate!(self.replica, FrozenStateStarvesWrites => return false);
+        let Machine::Data(store) = &mut self.replica.machine else { return false };
+        let old = *store.limits();
+        store.set_limits(Limits { is_memory_wanted, ..old });
+        old.is_memory_wanted != is_memory_wanted
     }
 
     /// The part of [`Self::stored_bytes`] that stays whatever memory is needed.

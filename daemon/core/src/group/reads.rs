@@ -84,6 +84,7 @@ pub(super) struct ListOptions {
     pub(super) prefix: Bytes,
     pub(super) values: bool,
     pub(super) is_typed: bool,
+    pub(super) omits_locks: bool,
 }
 
 impl Target {

@@ -181,11 +181,15 @@ impl Requests {
             Ok(Query::Count { slots }) => return read(Target::Count(slots, LogIndex::ZERO)),
             Ok(Query::Census { slot }) => return read(Target::Census(slot, LogIndex::ZERO)),
             Ok(Query::ListTyped { slots, prefix, after, limit, values }) => {
-                let list = Some(ListOptions { prefix, values, is_typed: true });
+                let list = Some(ListOptions { prefix, values, is_typed: true, omits_locks: false });
                 return read(Target::Page { slots, after, limit, list });
             }
             Ok(Query::List { slots, prefix, after, limit, values }) => {
-                let list = Some(ListOptions { prefix, values, is_typed: false });
+                let list = Some(ListOptions { prefix, values, is_typed: false, omits_locks: false });
+                return read(Target::Page { slots, after, limit, list });
+            }
+            Ok(Query::ListFlushable { slots, prefix, after, limit }) => {
+                let list = Some(ListOptions { prefix, values: false, is_typed: false, omits_locks: true });
                 return read(Target::Page { slots, after, limit, list });
             }
             Ok(Query::Wait { keys, wait_ms }) => {

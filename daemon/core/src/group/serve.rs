@@ -57,6 +57,17 @@ fn observe(
     Ok(observed)
 }
 
+/// A page without its named locks.
+fn without_locks(store: &Store, at: LogIndex, mut entries: Vec<Listed>, more: bool) -> Response {
+    let last = entries.last().filter(|_| more).map(|last| last.key.clone());
+    entries
+        .retain(|it| !store.rows().is_named_lock(&it.key) || mutated!(store.limits(), LocksListedForFlush));
+    match last {
+        Some(key) if entries.is_empty() => Response::Skipped(key),
+        _ => Response::Page { at, entries, more },
+    }
+}
+
 /// Notes the keys that a read has found and used (docs/internals/redis.md#uses-of-cached-keys).
 pub(super) fn note_found(rows: &mut Rows, target: &Target, outcome: &Outcome) {
     match (target, outcome) {
@@ -151,6 +162,9 @@ pub(super) fn evaluate(
             let is_collection =
                 |entry: &Listed| entry.item.value.is_empty() && store.collections().is_collection(&entry.key);
             match (store.keys().read_page(listing, time).map_err(Unserved::Blocked)?, list) {
+                (Page::Entries(entries, more), Some(list)) if list.omits_locks => {
+                    without_locks(store, at, entries, more).into()
+                }
                 (Page::Entries(entries, more), Some(list)) if list.is_typed => {
                     let typed = |listed: Listed| {
                         let head =

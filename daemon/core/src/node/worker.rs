@@ -588,6 +588,7 @@ impl Worker {
     ) {
         self.review_disk();
         self.limiter.review(&self.groups, self.map.as_deref(), peers, send);
+        self.reclaimer.review(&mut self.groups, &mut self.limiter);
         self.caches.wake();
     }
 

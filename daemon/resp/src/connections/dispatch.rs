@@ -237,7 +237,8 @@ impl Connection {
                 self.session.record_flush(command.name);
                 let databases = if command.name == "flushall" { Keyspace::all } else { Keyspace::selected };
                 let keyspace = databases(context, &user.prefixes);
-                let walk = Walk::flush(Goal::Delete, keyspace, shared.backend.redelivers)?;
+                let walk = Walk::flush(Goal::Delete, keyspace, shared.backend.redelivers)?
+                    .with_mutations(shared.backend.mutations);
                 Ok(Work::Walk(Box::new(walk)))
             }
             Kind::Alone(listing) => {

@@ -21,6 +21,7 @@ use haystack_commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
+use haystack_wire::level::Level;
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::rng::Rng;
 use haystack_wire::sorted::SortedSet;
@@ -224,6 +225,11 @@ impl Gateway {
     /// client would not learn of a new one.
     pub const fn set_epoch(&mut self, epoch: Epoch) {
         self.shared.cluster.set_epoch(epoch);
+    }
+
+    /// Sets the cluster's feature level.
+    pub const fn set_level(&mut self, level: Level) {
+        self.shared.backend.level = level;
     }
 
     /// Sets the node of this daemon.

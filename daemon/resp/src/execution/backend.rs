@@ -17,6 +17,7 @@ use haystack_instrument::mutate;
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR, SlotRange};
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::client::{Refusal, Versioned};
@@ -257,6 +258,8 @@ pub(crate) struct Backend {
     /// The node of this daemon.
     pub(crate) node: Option<NodeId>,
     pub(crate) obstacles: Obstacles,
+    /// The cluster's feature level, as far as the node knows it.
+    pub(crate) level: Level,
     /// Whether pops leave claims. Deleting a key must then also delete the claims on it.
     pub(crate) redelivers: bool,
     pub(super) cache_rules: Locked<CacheRules>,
@@ -445,6 +448,7 @@ impl Backend {
             thread: Thread::default(),
             node: None,
             obstacles: Obstacles::default(),
+            level: Level::OLDEST,
             redelivers: false,
             cache_rules,
             limits: Limits::SMALL,

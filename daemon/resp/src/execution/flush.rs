@@ -9,6 +9,7 @@ use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request, Riders, Substitute};
 use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::Slot;
+use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Action, Expiry, OpResult, Transaction, Verdict};
 use haystack_wire::message::flush::Flush;
@@ -65,7 +66,8 @@ impl Flusher {
                 && in_flight < IN_FLIGHT_MAX
                 && let Some(slots) = waiting.pop()
             {
-                if let Some(flush) = keyspace.flush(slots) {
+                if let Some(mut flush) = keyspace.flush(slots) {
+                    flush.spares_locks = io.read().level.has(Feature::SparedLocks);
                     io.send(0, Call::Request(request(flush)));
                     expected_ends.insert(slots.first, slots.last);
                     in_flight += 1;

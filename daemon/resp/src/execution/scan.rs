@@ -12,11 +12,15 @@ use haystack_commands::glob;
 use haystack_commands::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX, TIMEOUT};
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Limit, OK, Reply, SYNTAX, lowercase};
+use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::internal::claimed_queue;
+use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Action, Listed, Op, Query, Response, Transaction, TypedEntry};
+use haystack_wire::message::data::{
+    Action, Condition, Listed, Op, Query, Response, Test, Transaction, TypedEntry, Verdict,
+};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::SLOTS;
@@ -84,6 +88,9 @@ pub(crate) struct Walk {
     bytes_max: usize,
     count: i64,
     pub(crate) flusher: Flusher,
+    /// Whether the walk is for a flush, and so omits named locks once the feature level allows it.
+    is_for_flush: bool,
+    mutations: Mutations,
 }
 
 /// What a running walk and its owner tell each other.
@@ -147,6 +154,8 @@ impl Walk {
             bytes_max: RESULT_BYTES_MAX,
             count: 0,
             flusher: Flusher::default(),
+            is_for_flush: false,
+            mutations: Mutations::none(),
         })
     }
 
@@ -160,9 +169,16 @@ impl Walk {
         Self { bytes_max, ..self }
     }
 
-    /// A walk that deletes these keys and the claims on them, or lists the keys and the queues of those claims.
+    /// Sets the deliberate bugs for mutation testing.
+    pub(crate) fn with_mutations(self, mutations: Mutations) -> Self {
+        Self { mutations, ..self }
+    }
+
+    /// A walk that deletes these keys and the claims on them, or lists the keys and the queues of those claims. It passes
+    /// over named locks.
     pub(crate) fn flush(goal: Goal, keyspace: Keyspace, may_have_claims: bool) -> Result<Self, Reply> {
         let mut walk = Self::new(goal, keyspace, None)?;
+        walk.is_for_flush = true;
         if may_have_claims {
             walk.keyspace.add_claims();
         }
@@ -248,7 +264,13 @@ impl Walk {
             self.flusher.run(io, &self.keyspace, slots).await?;
             self.status.write().is_flushing = false;
         }
-        while let Some(query) = self.next_query(&*io.map().await?) {
+        while let Some(mut query) = self.next_query(&*io.map().await?) {
+            let spares_locks = self.is_for_flush && io.read().level.has(Feature::SparedLocks);
+            if spares_locks && let Query::List { slots, prefix, after, limit, .. } = query {
+                query = Query::ListFlushable { slots, prefix, after, limit };
+            }
+            let start =
+                self.writes().then(|| (self.range, self.position.after.clone(), self.hidden_until.clone()));
             match self.read_page(io, query).await {
                 Err(Failure::Split) => continue,
                 result => result?,
@@ -259,13 +281,27 @@ impl Walk {
             if late_from.is_some_and(|at| at < io.read().now) {
                 self.cut_short();
             }
-            if self.writes() && !self.keys.is_empty() {
-                let then = self.keys.drain(..).map(|key| Op { key, action: Action::Delete }).collect();
-                self.bytes = 0;
-                ask(io, Request::Transaction(Transaction { then, ..Transaction::default() })).await?;
+            if let Some(start) = start.filter(|_| !self.keys.is_empty())
+                && !self.delete_page(io, spares_locks).await?
+            {
+                (self.range, self.position.after, self.hidden_until) = start;
             }
         }
         Ok(())
+    }
+
+    /// Deletes the keys of a page. Returns false if it has deleted none, and the page must be read again.
+    async fn delete_page(&mut self, io: &Io, spares_locks: bool) -> Result<bool, Failure> {
+        // A listed key may have been deleted since, and its name taken by a lock. Testing the versions would notice that
+        // too, but a key that is written all the time would then hold the flush up for ever.
+        let tested = self.keys.iter().filter(|_| spares_locks && !mutated!(self, FlushedPageUnguarded));
+        let conditions = tested.map(|key| Condition { key: key.clone(), test: Test::Flushable }).collect();
+        let then = self.keys.drain(..).map(|key| Op { key, action: Action::Delete }).collect();
+        self.bytes = 0;
+        let transaction = Transaction { conditions, then, ..Transaction::default() };
+        let answer = ask(io, Request::Transaction(transaction)).await?;
+        // After a split, the tested values must travel between the halves, and may be too large for that.
+        Ok(matches!(answer, Answer::Executed { verdict: Verdict::Then(_), .. }))
     }
 
     /// `None` if the walk is over.

@@ -15,6 +15,7 @@ use std::time::Duration;
 use haystack_client_core::data::Request;
 use haystack_commands::locked::Locked;
 use haystack_wire::Instant;
+use haystack_wire::level::Level;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::shared::Change;
 
@@ -34,6 +35,7 @@ pub(crate) enum Call {
 pub(crate) struct Exchange {
     pub(crate) now: Instant,
     pub(super) map: Option<Arc<PartitionMap>>,
+    pub(super) level: Level,
     pub(super) calls: Vec<(usize, Call)>,
     pub(super) answer: Option<(usize, Outcome)>,
     pub(crate) wakes_at: Option<Instant>,
@@ -118,7 +120,8 @@ impl<T> Task<T> {
         answer: Option<(usize, Outcome)>,
     ) -> Option<T> {
         let now = backend.now;
-        *self.io.write() = Exchange { now, map: backend.shared_map(), answer, ..Exchange::default() };
+        let level = backend.level;
+        *self.io.write() = Exchange { now, map: backend.shared_map(), level, answer, ..Exchange::default() };
         let result = self.poll();
         for (tag, call) in std::mem::take(&mut self.io.write().calls) {
             match call {

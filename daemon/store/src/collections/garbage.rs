@@ -3,7 +3,7 @@
 //!
 //! The entry that deletes a small collection frees it at once. A larger one becomes *garbage* in constant time, and later
 //! ticks and edits free it. Ticks pause while a backup may still read the rows, or while the leader holds many old values
-//! for frozen states.
+//! for frozen states, unless writes need the memory (`keyspace/discarded.rs`).
 
 use haystack_wire::message::rows::Type;
 

@@ -9,21 +9,27 @@
 //! | A flush meets | What happens |
 //! |---|---|
 //! | A locked key | The flush waits, since the transaction may have committed. Meanwhile the leader refuses new `Prepare` calls for the flush's keys |
+//! | A named lock | The tombstone lists its key as an exception. A lock that has expired is deleted like any key |
 //! | An optimistic commit | Its test of a flushed key's version fails, so it runs again |
 //! | A split | Both halves keep the tombstone. A large partition splits only once the keys are freed |
-//! | A snapshot or backup | It keeps the tombstones that existed when it began. Freeing pauses while it would only move records to the frozen state |
+//! | A snapshot or backup | It keeps the tombstones that existed when it began. Freeing [may pause](super::discarded) while it would only move records to the frozen state |
+
+use std::sync::Arc;
 
 use bytes::Bytes;
-use haystack_instrument::mutation::mutate;
+use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::message::caches::Scope;
 use haystack_wire::message::data::{Change, OpResult, Pattern, Verdict};
 use haystack_wire::message::flush::Flush;
 
 use super::Keyspace;
 use super::expiry::FREE_KEY_BYTES;
+use crate::backup::Backup;
+use crate::named_locks::key_bytes;
 use crate::scopes;
 use crate::tables::Table;
-use crate::tombstones::{Tombstone, Tombstones};
+use crate::tombstones::{SPARED_BYTES_MAX, Tombstone};
 use crate::tree::{Key, Record};
 
 /// The most keys of claims in a partition that flushes in one entry. There is one for each gateway and queue with
@@ -62,11 +68,11 @@ impl Keyspace {
     pub(crate) fn can_free_flushed(&self) -> bool {
         let Some(oldest) = self.rows.tombstones.iter().next() else { return false };
         let overlays = &self.rows.overlays;
-        overlays.bytes() <= self.rows.limits.overlay / 4
-            && !overlays
-                .backups
-                .iter()
-                .any(|it| it.reads_keys_before(oldest.below) && it.bytes() > BACKUP_BYTES_MAX)
+        let is_backup_behind =
+            |it: &Backup| it.reads_keys_before(oldest.below) && it.bytes() > BACKUP_BYTES_MAX;
+        self.rows.limits.is_memory_wanted
+            || overlays.bytes() <= self.rows.limits.overlay / 4
+                && !overlays.backups.iter().any(is_backup_behind)
     }
 
     /// Estimates the memory of the flushed keys, as if all keys were equally large.
@@ -88,14 +94,35 @@ impl Keyspace {
         self.rows.trees.get(table).range(CLAIMS_PREFIX.as_bytes(), None).filter(|row| flush.covers(&row.key))
     }
 
+    /// The named locks that a flush spares in a scope, in key order. `None` if they are too many.
+    fn spared_locks(&self, flush: &Flush, scope: &Scope) -> Option<Arc<[Bytes]>> {
+        if !flush.spares_locks || mutated!(self.rows.limits, LocksFlushed) {
+            return Some(Arc::default());
+        }
+        let mut spared = Vec::new();
+        let mut bytes = 0;
+        for key in self.rows.named_locks.within(scope) {
+            bytes += key_bytes(key);
+            if bytes > SPARED_BYTES_MAX {
+                return None;
+            }
+            // An earlier tombstone may hide a lock, and the new one that takes its place must not bring that back.
+            spared.extend((!self.deadlines().is_expired(key)).then(|| key.clone()));
+        }
+        Some(spared.into())
+    }
+
     /// Applies a flush that no lock [blocks](Self::blocks_flush).
     pub(crate) fn flush(&mut self, flush: &Flush) -> Verdict {
         let slots = [flush.slot, self.rows.last].map(|slot| OpResult::Number(slot.0.into())).into();
         let below = self.rows.current_version().index;
         mutate!(self.rows.limits, FlushHidesLaterWrites => let below = below + 1000);
-        let mut added =
-            flush.scopes.iter().filter_map(|scope| Tombstone::new(&self.rows.trees, scope, below));
-        let tombstones = added.try_fold(self.rows.tombstones.clone(), Tombstones::with);
+        let tombstones = flush.scopes.iter().try_fold(self.rows.tombstones.clone(), |all, scope| {
+            match Tombstone::new(&self.rows.trees, scope, below, self.spared_locks(flush, scope)?) {
+                Some(new) => all.with(new),
+                None => Some(all),
+            }
+        });
         let has_few_claims =
             scopes::count_prefix(self.rows.records(), CLAIMS_PREFIX.as_bytes()) <= CLAIMS_MAX;
         let Some(tombstones) = tombstones.filter(|_| has_few_claims) else {
@@ -127,7 +154,8 @@ impl Keyspace {
                 _ if keys.len() == WATCHED_MAX => break,
                 Pattern::Key(key) => keys.extend(self.rows.is_flushed(&key).then_some(key)),
                 Pattern::Prefix(prefix) => {
-                    // This entry's tombstones hide all records of their scopes, so no time goes to passing others.
+                    // This entry's tombstones hide all records of their scopes but a few locks, so little time goes to
+                    // passing others.
                     let own = self
                         .rows
                         .tombstones
@@ -136,6 +164,7 @@ impl Keyspace {
                     let rows = own.flat_map(|it| {
                         scopes::walk(self.rows.records(), &it.scope, &prefix)
                             .take_while(|row| row.key.starts_with(&prefix))
+                            .filter(|row| it.hides(&row.key, row.version))
                     });
                     keys.extend(rows.take(WATCHED_MAX - keys.len()).map(|row| row.share_key()));
                 }
@@ -148,14 +177,14 @@ impl Keyspace {
     }
 
     /// Frees records of the oldest tombstone, with the budget that a tick has for this many expired keys.
-    pub(crate) fn free_flushed(&mut self, keys: usize) {
+    pub(super) fn free_flushed(&mut self, keys: usize) {
         let Some(oldest) = self.rows.tombstones.iter().next().filter(|_| keys > 0) else { return };
         let mut budget = keys * RECORDS_PER_KEY * FREE_COST;
         let mut fits = fits_reply();
         let mut hidden: Vec<Key> = Vec::new();
         let mut next = None;
         for record in scopes::walk(self.rows.records(), &oldest.scope, &oldest.from) {
-            let is_hidden = record.version.index < oldest.below;
+            let is_hidden = oldest.hides(&record.key, record.version);
             if budget == 0 || is_hidden && !fits(&record.key) {
                 next = Some(record.key);
                 break;

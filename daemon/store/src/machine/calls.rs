@@ -15,7 +15,6 @@ use haystack_wire::message::large::LargeCall;
 use haystack_wire::slot::slot_of;
 
 use super::Store;
-use crate::collections::Editor;
 use crate::deadlines::set_expiry;
 use crate::keyspace::{Remotes, local_keys, remotes};
 use crate::replies::{Answer, CachedReply};
@@ -81,8 +80,7 @@ impl Store {
             }
             Call::Tick { free } => {
                 let left = self.keys.free_due(free as usize);
-                self.keys.free_flushed(left);
-                Editor::free_garbage_for_keys(&mut self.keys.rows, left);
+                self.keys.free_discarded(left);
                 Outcome::SessionExpired
             }
             Call::EndSession { session, below } => {

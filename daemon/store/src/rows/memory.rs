@@ -29,6 +29,11 @@ impl Rows {
         tables.iter().map(|table| self.table(*table).tree.memory()).sum()
     }
 
+    /// The memory of the set of named locks, which the memory limit does not count.
+    pub const fn named_lock_bytes(&self) -> u64 {
+        self.named_locks.bytes()
+    }
+
     /// The memory that packing saves, as far as it is counted.
     pub(crate) fn saved_memory(&self) -> u64 {
         let counted = self.trees.iter().filter(|tree| !core::ptr::eq(*tree, self.table(Table::Feeds).tree));

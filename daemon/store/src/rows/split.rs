@@ -98,6 +98,8 @@ impl Rows {
         mutate!(self.limits, SplitDropsHistory => mutations::drop_history(self, new, &mut trees, &mut moved));
         let tombstones = self.tombstones.divide(&trees);
         mutate!(self.limits, SplitDropsTombstones => let tombstones = crate::tombstones::Tombstones::default());
+        let named_locks = self.named_locks.divide(at);
+        mutate!(self.limits, SplitForgetsLocks => let named_locks = crate::named_locks::NamedLocks::default());
         let mut half = Self {
             group: new,
             first: at,
@@ -107,6 +109,7 @@ impl Rows {
             clock: self.clock,
             trees,
             tombstones,
+            named_locks,
             removals: self.removals.clone(),
             digest: Digest::new(new, at, self.last).with(moved),
             overlays: Overlays::default(),

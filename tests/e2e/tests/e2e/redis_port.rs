@@ -16,6 +16,7 @@ mod contention;
 mod databases;
 mod diagnosis;
 mod differential;
+mod flushes;
 mod host_password;
 mod library;
 mod limits;

@@ -129,6 +129,7 @@ impl GroupState {
             | Query::Wait { .. }
             | Query::Count { .. }
             | Query::ListTyped { .. }
+            | Query::ListFlushable { .. }
             | Query::ChangesTyped { .. }
             | Query::Census { .. } => Err(Refusal::Malformed),
             Query::Watch { .. } => Ok(Response::Changes { next: at, events: Vec::new() }.into()),

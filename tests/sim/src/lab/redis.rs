@@ -6,6 +6,7 @@ pub(crate) mod chains;
 pub(crate) mod eviction;
 pub(crate) mod executors;
 mod faults;
+pub(crate) mod flushes;
 pub(crate) mod multiplexing;
 pub(crate) mod progress;
 pub(crate) mod pubsub;

@@ -14,8 +14,8 @@ use super::io::{Driver, Io};
 use crate::check::{Check, ensure};
 use crate::scenario::{MILLIS, SECONDS};
 
-pub(super) const PREFIX: &str = "n/";
-const LOCKS: u64 = 2;
+pub(crate) const PREFIX: &str = "n/";
+pub(crate) const LOCKS: u64 = 2;
 
 /// The time during which a client believed that it held a lock.
 #[derive(Debug)]

@@ -32,9 +32,9 @@ pub(super) async fn work(mut io: Io) -> Check {
 
 /// Checks that no named lock was evicted, and that the most specific rule for each evicted key allowed its eviction.
 pub(super) fn check(evictions: &[Eviction], rules: &[CacheRule]) -> Check {
-    for Eviction { key, had_ttl, time, .. } in evictions {
+    for Eviction { key, value, had_ttl, time, .. } in evictions {
         ensure!(
-            !key.starts_with(locks::PREFIX.as_bytes()),
+            !key.starts_with(locks::PREFIX.as_bytes()) || value == "data",
             Lock,
             "the lock {key:?} was evicted at {time} ns"
         );

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use haystack_core::store::{Listing, Store};
 use haystack_resp::Users;
 use haystack_wire::database::Database;
+use haystack_wire::message::caches::PREFIX_BYTES_MAX;
 
 use super::call::WriteOutcome;
 use super::connection::{Connection, command};
@@ -13,8 +14,10 @@ use super::histories::flushes::Span;
 use super::replies::{fate, number};
 use super::units;
 use crate::check::{Check, ensure};
+use crate::operations::locks;
 
 const DATABASES: [u8; 2] = [0, 7];
+const BALLAST_BYTES_MAX: u64 = 16 << 10;
 const PASSWORD: &str = "secret";
 /// Commands that create the keys `@a` and `@b`, whether or not they exist.
 const WRITES: [&[&str]; 4] = [
@@ -25,15 +28,17 @@ const WRITES: [&[&str]; 4] = [
 ];
 
 /// The user `flusher` can flush only its prefix, and so spares the keys of other workloads.
-pub(super) fn users() -> Users {
+pub(crate) fn users() -> Users {
     let with_default =
         |users: Users| users.with_default_password(PASSWORD.as_bytes()).expect("it has no such user");
     let default = with_default(Users::default());
     let (_, user) = default.iter().next().expect("it was just added");
-    with_default(
-        Users::parse(&format!("flusher {} read,write,admin flushed/", user.credential))
-            .expect("the line is valid"),
-    )
+    // No log entry can name the second prefix of `pager`, so its flushes take pages.
+    let paged = format!("{} {}", locks::PREFIX, "p".repeat(PREFIX_BYTES_MAX + 1));
+    let lines = [("flusher", "flushed/"), ("sweeper", locks::PREFIX), ("pager", &paged)]
+        .map(|(name, prefixes)| format!("{name} {} read,write,admin {prefixes}\n", user.credential))
+        .concat();
+    with_default(Users::parse(&lines).expect("the lines are valid"))
 }
 
 /// How many of these clients' keys have a time to live that outlasts the run.
@@ -48,7 +53,7 @@ pub(crate) fn lasting_keys(store: &Store) -> u64 {
     lasting.sum()
 }
 
-pub(super) async fn log_in(io: &mut Connection, user: &str) -> Check {
+pub(crate) async fn log_in(io: &mut Connection, user: &str) -> Check {
     fate(&io.retry(command(&format!("AUTH {user} {PASSWORD}"))).await?).map(drop)
 }
 
@@ -68,6 +73,11 @@ pub(super) async fn work(mut io: Connection) -> Check {
         if let Some(write) = written[kind] {
             let name = format!("{prefix}{}", if io.dice.coin() { 'a' } else { 'b' });
             check_key(&mut io, database, name, write).await?;
+        }
+        if io.dice.chance(100_000) {
+            // This is enough for backups and snapshots to hold back its freeing, and for writes to need its memory.
+            let len = io.dice.magnitude(1 << 10, BALLAST_BYTES_MAX);
+            fate(&io.ask(vec![command(&format!("SETRANGE {prefix}z {len} x"))]).await?)?;
         }
         let start = io.now();
         let lines: Vec<_> = WRITES[kind].iter().map(|line| line.replace('@', &prefix)).collect();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
+use haystack_wire::level::Level;
 use haystack_wire::message::data::Change;
 
 use super::call::WriteOutcome;
@@ -77,6 +78,8 @@ pub(crate) struct Ledger {
     pub(super) models: models::History,
     pub(super) dependencies: dependencies::History,
     pub(super) flushes: flushes::History,
+    /// The feature level that the gateways know.
+    pub(crate) level: Level,
     pub(super) queues: queues::History,
     pub(super) groups: groups::History,
     pub(crate) waiters: wakeups::Waiters,

@@ -218,6 +218,7 @@ tagged!(Query {
     48 => ListTyped { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount, values: Flag },
     49 => Census { slot: Plain },
     50 => ChangesTyped { slots: Plain, history: Plain, pattern: Plain, from: Plain },
+    63 => ListFlushable { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount },
 });
 
 tagged!(Response {
@@ -247,6 +248,7 @@ tagged!(Test {
     4 => Version(version: Plain),
     5 => AtLeast(bound: Fixed),
     6 => AtMost(bound: Fixed),
+    7 => Flushable,
 });
 
 tagged!(Action {

@@ -9,6 +9,7 @@ use crate::ids::{Slot, Version};
 use crate::message::command::{Expect, Write};
 use crate::message::patch::Patch;
 use crate::message::rows::{Base, Edit};
+use crate::named_lock;
 use crate::slot::slot_of;
 
 /// Tests conditions and atomically runs one of two lists of operations. Counter increments and writes with a time to
@@ -47,6 +48,8 @@ pub enum Test {
     AtLeast(i64),
     /// The key holds a number that is at most this. An absent key counts as 0.
     AtMost(i64),
+    /// The key is absent, or holds anything but a [named lock](crate::named_lock). This needs feature level 9.
+    Flushable,
 }
 
 /// An operation on one key.
@@ -171,7 +174,7 @@ fn number_in(item: Option<&Item>) -> Option<i64> {
 
 impl Test {
     const fn needs_value(&self) -> bool {
-        matches!(self, Self::Value(_) | Self::AtLeast(_) | Self::AtMost(_))
+        matches!(self, Self::Value(_) | Self::AtLeast(_) | Self::AtMost(_) | Self::Flushable)
     }
 
     /// Whether a key with this stored item passes the test.
@@ -183,6 +186,7 @@ impl Test {
             Self::Version(version) => item.is_some_and(|item| item.version == *version),
             Self::AtLeast(bound) => number_in(item).is_some_and(|number| number >= *bound),
             Self::AtMost(bound) => number_in(item).is_some_and(|number| number <= *bound),
+            Self::Flushable => !item.is_some_and(|item| named_lock::is_owner(&item.value)),
         }
     }
 }

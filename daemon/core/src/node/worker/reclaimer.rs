@@ -6,6 +6,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 use haystack_wire::sorted::SortedMap;
 
+use super::memory::MemoryLimiter;
 use super::timers::GroupTimers;
 use crate::group::Group;
 
@@ -28,6 +29,18 @@ impl Reclaimer {
     pub(super) fn watch(&mut self, group: &Group) {
         if let Some(at) = group.reclaim_deadline() {
             self.timers.set(group.id(), Some(at));
+        }
+    }
+
+    /// Tells each partition whether writes wait for the memory of its flushed keys and deleted collections.
+    pub(super) fn review(&mut self, groups: &mut SortedMap<GroupId, Group>, limiter: &mut MemoryLimiter) {
+        let candidates = groups.values().filter(|group| group.leads() && group.discarded_bytes_max() > 0);
+        let wanted =
+            Vec::from_iter(candidates.filter(|group| limiter.is_room_wanted(groups, group)).map(Group::id));
+        for (id, group) in groups.iter_mut() {
+            if group.set_memory_wanted(wanted.contains(id)) {
+                self.watch(group);
+            }
         }
     }
 

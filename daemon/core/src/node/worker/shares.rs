@@ -92,8 +92,9 @@ impl Worker {
             + self.journal().map_or(0, Journal::memory)
             + self.waiting_bytes()
             + self.shares.external;
-        let recency: u64 = self.groups().filter_map(Group::store).map(|it| it.rows().recency_bytes()).sum();
-        self.shares.records.set(stored.saturating_sub(passing) + recency);
+        let rows = self.groups().filter_map(Group::store).map(Store::rows);
+        let indexes: u64 = rows.map(|it| it.recency_bytes() + it.named_lock_bytes()).sum();
+        self.shares.records.set(stored.saturating_sub(passing) + indexes);
         self.shares.passing.set(stored.min(passing) + feeds);
         self.shares.replication.set(held);
         self.shares.drift = 0;

@@ -9,6 +9,7 @@ use haystack_wire::internal::claimed_queue;
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{Change, Decision, EventKind, Verdict};
 use haystack_wire::message::flush::Flush;
+use haystack_wire::named_lock::is_owner;
 use haystack_wire::slot::slot_of;
 
 use super::{Model, SessionOp};
@@ -37,9 +38,8 @@ impl Model {
         }
         let keys: Vec<Bytes> = self
             .pairs(None, index + 1)
-            .map(|(key, _)| key)
-            .filter(|key| covers(flush, key))
-            .cloned()
+            .filter(|(key, found)| covers(flush, key) && !(flush.spares_locks && is_owner(&found.value)))
+            .map(|(key, _)| key.clone())
             .collect();
         for key in keys {
             self.change(index, &key, &Change::Delete);

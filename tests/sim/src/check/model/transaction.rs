@@ -113,6 +113,7 @@ pub(crate) fn evaluate(
         Test::Version(version) => read(key).is_some_and(|item| item.version == *version),
         Test::AtLeast(min) => number(read(key)).is_some_and(|number| number >= *min),
         Test::AtMost(max) => number(read(key)).is_some_and(|number| number <= *max),
+        Test::Flushable => !read(key).is_some_and(|item| haystack_wire::named_lock::is_owner(&item.value)),
     });
     let mut drafts = BTreeMap::new();
     let mut results = Vec::new();

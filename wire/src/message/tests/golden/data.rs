@@ -100,6 +100,28 @@ fn calls() -> Vec<(Call, &'static str)> {
             "1b 05 40c8 07 06 0102 02 00 01 'p' 01 00".to_owned(),
         ),
         (
+            Call::Flush {
+                session: SESSION,
+                seq: 7,
+                ack_below: 6,
+                flush: Flush { slot: Slot(258), scopes: Vec::new(), spares_locks: true },
+            },
+            "1b 05 40c8 07 06 8102 00".to_owned(),
+        ),
+        (
+            Call::Execute {
+                session: SESSION,
+                seq: 7,
+                ack_below: 6,
+                transaction: Transaction {
+                    conditions: vec![Condition { key: text("k"), test: Test::Flushable }],
+                    ..Transaction::default()
+                },
+                remote: Vec::new(),
+            },
+            "10 05 40c8 07 06 01 01 'k' 07 00 00 00".to_owned(),
+        ),
+        (
             add(Elements::Fields(vec![(text("f"), text("v"))])),
             "1c 05 40c8 07 06 01 'k' 01 01 01 'f' 01 'v'".to_owned(),
         ),
@@ -120,6 +142,10 @@ fn queries() -> Vec<(Query, &'static str)> {
         (Query::Observe { keys: wanted() }, "23 01 01 'k' 01"),
         (Query::Count { slots: SlotRange { first: Slot(1), last: Slot(2) } }, "24 0001 0002"),
         (Query::Census { slot: Slot(2) }, "31 0002"),
+        (
+            Query::ListFlushable { slots: SLOTS, prefix: text("p"), after: None, limit: 1000 },
+            "3f 0000 1fff 01 'p' 00 43e8",
+        ),
         (
             Query::ListTyped { slots: SLOTS, prefix: text("p"), after: None, limit: 1000, values: true },
             "30 0000 1fff 01 'p' 00 43e8 01",

@@ -15,6 +15,9 @@ use crate::mutation::{Mutations, mutate, mutated};
 
 /// A node's [overdraft](Headroom::overdraft) is its memory limit divided by this number.
 const OVERDRAFT_DIVISOR: u64 = 20;
+/// While a write asks for room, discarded rows give way until one part in this many of the node's limit is free beside
+/// that room. The writes that follow then need not wait too.
+const SPARE_DIVISOR: u64 = 32;
 
 /// The estimated memory usage of one node: this node, or a peer that shares a partition with it.
 #[derive(Clone, Copy, Debug)]
@@ -108,17 +111,32 @@ impl Budget {
         self.invalidate();
     }
 
-    /// A peer's first memory report precedes this. Returns whether the room that it asks for has changed.
+    /// A peer's first memory report precedes this. Returns whether the room that writes wait for has changed.
     pub(super) fn handle_cache_report(&mut self, from: NodeId, report: CacheReport) -> bool {
         self.invalidate();
         let peer = self.peers.get_mut(&from);
-        peer.is_some_and(|peer| std::mem::replace(&mut peer.caches, report).asked != peer.caches.asked)
+        let room = |report: &CacheReport| (report.asked, report.wanted);
+        peer.is_some_and(|peer| room(&std::mem::replace(&mut peer.caches, report)) != room(&peer.caches))
     }
 
     /// The room that any leader's write waits for on this node.
     pub(super) fn wanted_here(&self) -> u64 {
         let of_peers = self.peers.values().filter(|peer| !peer.is_down).map(|peer| peer.caches.asked);
         of_peers.fold(self.requests.on(self.me), u64::max)
+    }
+
+    /// Whether a node that stores `group` lacks room that a write has asked for.
+    pub(super) fn is_room_wanted(&mut self, groups: &Groups, group: &Group) -> bool {
+        if self.mode != Mode::Tight {
+            self.recompute(groups);
+        }
+        group.holders().any(|node| {
+            let Some(Account { usage, caches, .. }) = self.accounts.get(&node) else { return false };
+            // Checkpoints include discarded rows, so a write may also wait for their space on a small disk.
+            let limit = usage.limit.min(self.disk_of(node).limit());
+            let free = limit.saturating_sub(usage.used);
+            caches.wanted > 0 && free < caches.wanted.saturating_add(limit / SPARE_DIVISOR)
+        })
     }
 
     /// What the caches must free on this node, and on each peer that shares a partition with it.
@@ -275,10 +293,9 @@ impl Budget {
                 }
                 if self.has_caches {
                     sums.caches.add_group(group, node);
-                } else {
-                    // After a flush, the writes to every partition of the node wait for its memory instead of failing.
-                    sums.caches.freeing += group.freeing_bytes();
                 }
+                // After a flush, the writes to every partition of the node wait for its memory instead of failing.
+                sums.caches.discarded += group.discarded_bytes_max();
             }
         }
         // Each node in `shared` may admit writes against the same free memory, and sees the others' writes about two
@@ -301,13 +318,17 @@ impl Budget {
             };
             let disk = self.disk_of(node);
             let mut need = Need::default();
+            caches.wanted = self.requests.on(node);
+            match self.peers.get(&node) {
+                Some(peer) => caches.add_discarded(&peer.caches),
+                None => caches.wanted = self.wanted_here(),
+            }
             if self.has_caches {
-                caches.wanted = self.requests.on(node);
                 match self.peers.get(&node) {
                     Some(peer) => caches.add_report(&peer.caches, |group| {
                         peer.has_replica(groups, node, group) && !mutated!(self, CopyCountedTwice)
                     }),
-                    None => caches.add_report(&self.own_report(groups), |_| false),
+                    None => caches.add_report(&Self::own_report(groups), |_| false),
                 }
                 need = caches.need(usage, disk.limit());
                 usage = caches.with_copies(usage);
@@ -325,9 +346,9 @@ impl Budget {
     }
 
     /// What this node's account lacks after its replicas are added.
-    fn own_report(&self, groups: &Groups) -> CacheReport {
+    fn own_report(groups: &Groups) -> CacheReport {
         let incoming = groups.values().map(Group::incoming_bytes).sum();
-        CacheReport { incoming, wanted: self.wanted_here(), ..CacheReport::default() }
+        CacheReport { incoming, ..CacheReport::default() }
     }
 }
 

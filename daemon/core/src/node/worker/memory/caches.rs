@@ -13,6 +13,9 @@
 //! more than the attainable bytes is refused as `Full`. A write between the two is refused as `Overloaded`, which clients
 //! retry. Its leader then asks the partition's nodes for that much room, and they pass the request on to all leaders.
 //! Concurrent writes that crowd each other out ask for room too, up to a third of the attainable bytes.
+//!
+//! Flushed keys and deleted collections are attainable too, with or without caches. A request for room makes their leaders
+//! free them although a copy, a checkpoint or a backup still reads them (daemon/store/src/keyspace/discarded.rs).
 
 use std::time::Duration;
 
@@ -39,7 +42,9 @@ const WANTED_TIME: Duration = Duration::from_secs(1);
 pub(super) struct CacheAccount {
     pub(super) evictable: u64,
     /// Flushed keys and deleted collections that are being freed.
-    pub(super) freeing: u64,
+    freeing: u64,
+    /// An upper bound on all flushed keys and deleted collections, including those that are freed only once a write waits.
+    pub(super) discarded: u64,
     /// The room that a write waits for.
     pub(super) wanted: u64,
     /// What this node's appended evictions will free.
@@ -64,11 +69,16 @@ impl CacheAccount {
         }
     }
 
+    /// Adds the part of a peer's report that also matters without caches.
+    pub(super) fn add_discarded(&mut self, report: &CacheReport) {
+        self.discarded = self.discarded.saturating_add(report.freeing);
+        self.wanted = self.wanted.max(report.wanted);
+    }
+
     /// Adds what only the node itself knows. A late report may list copies that have ended, and are counted as replicas.
     pub(super) fn add_report(&mut self, report: &CacheReport, is_counted: impl Fn(GroupId) -> bool) {
         self.evictable = self.evictable.saturating_add(report.evictable);
         self.freeing = self.freeing.saturating_add(report.freeing);
-        self.wanted = self.wanted.max(report.wanted);
         let ended = report.copies.iter().filter(|copy| is_counted(copy.group));
         self.incoming = ended.fold(report.incoming, |rest, copy| rest.saturating_sub(copy.bytes));
     }
@@ -91,7 +101,8 @@ impl CacheAccount {
     /// The bytes that may be free soon without anybody deleting data. Those of a copy count, because the evictable part of
     /// a snapshot is not known until it is whole. Its keys may even be evicted already, by entries that follow it.
     pub(super) const fn passing(&self) -> u64 {
-        self.reclaimable().saturating_add(if self.learning == 0 { self.incoming } else { 0 })
+        let incoming = if self.learning == 0 { self.incoming } else { 0 };
+        self.evictable.saturating_add(self.discarded).saturating_add(incoming)
     }
 
     /// What the node's caches must free, given its usage before [`Self::with_copies`].

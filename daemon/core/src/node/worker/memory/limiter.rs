@@ -142,6 +142,11 @@ impl MemoryLimiter {
         }
     }
 
+    /// Whether a write to any partition waits for room on a node that stores `group`.
+    pub(in crate::node) fn is_room_wanted(&mut self, groups: &Groups, group: &Group) -> bool {
+        self.budget.is_room_wanted(groups, group)
+    }
+
     pub(in crate::node) fn handle_tick(&mut self, now: Instant) {
         self.budget.requests.expire(now);
         self.guard.handle_tick(now);
@@ -280,15 +285,19 @@ impl MemoryLimiter {
             let is_sent = !is_current && send(*link, &PeerMessage::Memory(report.clone()));
             let Some(known) = is_sent.then_some(report).or(last) else { continue };
             self.sent.insert(*link, known);
-            // Without caches and blocks, the report is empty.
+            // Without caches, blocks and discarded rows, the report is empty.
             let Packing { unpacked, saved } = Packing::for_peer(groups, *node);
-            let mut report = CacheReport::default();
-            if self.budget.has_caches {
-                let asked = self.budget.requests.on(*node);
-                let ages = self.survey.ages_for(groups, *node);
-                report = CacheReport { wanted, asked, ages, ..caches::report_for(groups, *node) };
-            }
-            let report = self.budget.disk.add_to(CacheReport { unpacked, saved, ..report });
+            let report = if self.budget.has_caches {
+                CacheReport { ages: self.survey.ages_for(groups, *node), ..caches::report_for(groups, *node) }
+            } else {
+                let unshared = groups.values().filter(|group| !group.replicas().contains(node));
+                CacheReport {
+                    freeing: unshared.map(Group::discarded_bytes_max).sum(),
+                    ..CacheReport::default()
+                }
+            };
+            let asked = self.budget.requests.on(*node);
+            let report = self.budget.disk.add_to(CacheReport { wanted, asked, unpacked, saved, ..report });
             let last = previous_caches.remove(link).unwrap_or_default();
             let is_sent = !caches::is_current(&last, &report, tolerance)
                 && send(*link, &PeerMessage::Caches(Box::new(report.clone())));

@@ -3,6 +3,7 @@
 use haystack_wire::claims::claim_key;
 use haystack_wire::database::Database;
 use haystack_wire::message::flush::Flush;
+use haystack_wire::named_lock::{is_owner, owner};
 use haystack_wire::slot::SLOTS;
 
 use super::*;
@@ -36,7 +37,12 @@ impl Log {
 
     /// Returns whether the flush was applied.
     fn flush(&mut self, time: u64, database: u64, prefix: &str) -> bool {
-        let flush = Flush::new(Slot(0), [(Database::new(database).unwrap(), bytes(prefix))]).unwrap();
+        self.flush_sparing(time, database, prefix, true)
+    }
+
+    fn flush_sparing(&mut self, time: u64, database: u64, prefix: &str, spares_locks: bool) -> bool {
+        let mut flush = Flush::new(Slot(0), [(Database::new(database).unwrap(), bytes(prefix))]).unwrap();
+        flush.spares_locks = spares_locks;
         let call = Call::Flush { session: id(0), seq: self.next, ack_below: self.next, flush };
         matches!(self.call(time, &call), Outcome::Executed { decision, .. } if Decision::is_then(&decision))
     }
@@ -65,12 +71,15 @@ fn step([log, model]: &mut [Log; 2], rng: &mut Rng) {
     let database = rng.below(3);
     let name = format!("{}{}", ["a", "ab", "~", "{haystack}.script."][rng.below(4) as usize], rng.below(6));
     let key = stored(database, &name);
-    let action = match rng.below(24) {
+    let action = match rng.below(29) {
         0 | 1 => {
             let prefix = ["", "", "a", "ab", "{", "{haystack.db01.fa}"][rng.below(6) as usize];
-            let is_applied = log.flush(time, database, prefix);
+            let spares_locks = rng.chance(0.8);
+            let is_applied = log.flush_sparing(time, database, prefix, spares_locks);
             assert!(is_applied || !prefix.is_empty());
-            let keys = model.store.keys().list(ALL).0.into_iter().map(|it| it.key).filter(|key| {
+            let (listed, _) = model.store.keys().list(ALL);
+            let data = listed.into_iter().filter(|it| !spares_locks || !is_owner(&it.item.value));
+            let keys = data.map(|it| it.key).filter(|key| {
                 is_applied
                     && Database::showing(key) == Database::new(database)
                     && key.starts_with(&stored(database, prefix))
@@ -92,6 +101,12 @@ fn step([log, model]: &mut [Log; 2], rng: &mut Rng) {
         6 | 7 => Action::Expire(Expiry::After(1 + rng.below(90))),
         8..12 => Action::Increment(1),
         12..17 => push(rng.below(9) as u32..9),
+        24 => {
+            return [log, model]
+                .into_iter()
+                .for_each(|it| _ = it.plain(Write::Put { key: key.clone(), value: owner("job", 1) }));
+        }
+        25.. => Action::Put { value: owner("job", 2), expiry: Expiry::After(1 + rng.below(90)) },
         _ => set("1", [Expiry::Keep, Expiry::After(1 + rng.below(90))][rng.below(2) as usize]),
     };
     // The home of a participant's transaction owns only some slots.
@@ -200,4 +215,85 @@ fn a_snapshot_with_a_tombstone_matches_golden_bytes() {
     let parts: [&[u8]; 4] =
         [&[6, 3, 0, 0, 0x3f, 0xff, 1, 2], &[1, 2, 2, 0, 0, 0], &[0; 8], b"\x01\x00\x01k\x02\x02k4\x02\x02"];
     assert_eq!(header, parts.concat());
+}
+
+#[test]
+fn a_snapshot_with_a_spared_lock_matches_golden_bytes() {
+    let mut log = Log::with_keys(1);
+    log.plain(Write::Put { key: bytes("kl"), value: owner("job", 1) });
+    assert!(log.flush(1, 0, "k"));
+    log.store.begin_checkpoint(LogIndex(log.next));
+    let (header, _) = log.store.checkpoint_piece(&Part::Contents, usize::MAX).unwrap();
+    assert!(header.ends_with(b"\x42\x01\x00\x01k\x03\x00\x01\x01\x01\x02kl"), "{header:?}");
+}
+
+#[test]
+fn a_partition_with_too_many_locks_declines_a_flush() {
+    let mut log = Log::with_keys(1);
+    let lock = |number| {
+        (stored(0, &format!("{number:1000}")), Action::Put { value: owner("job", 1), expiry: Expiry::Never })
+    };
+    log.transact(1, all((0..900).map(lock)), false);
+    assert!(log.flush(1, 0, ""));
+    log.transact(1, all((900..1000).map(lock)), false);
+    assert!(!log.flush(1, 0, ""));
+    assert_eq!(log.store.len(), 1000);
+}
+
+#[test]
+fn flushed_keys_are_freed_despite_a_backup_once_a_write_waits() {
+    let mut log = Log::with_keys(2000);
+    log.store.backups().begin(BACKUP, LogIndex(log.next), 1);
+    assert!(log.flush(1, 0, ""));
+    log.store.set_limits(Limits { is_memory_wanted: true, ..Limits::default() });
+    log.free_all(1);
+    assert_eq!(log.store.keys().record_bytes(), 0);
+    assert_eq!(log.store.backups().page(BACKUP, None, usize::MAX).unwrap().entries[0].key, "k0");
+}
+
+#[test]
+fn a_flush_ends_a_snapshot_only_if_it_deletes_most_of_it() {
+    for (prefix, is_ended) in [("k", true), ("k2", false)] {
+        let mut log = Log::with_keys(2000);
+        log.store.set_limits(Limits { overlay: 64 << 10, ..Limits::default() });
+        log.store.freeze(LogIndex(log.next));
+        assert!(log.flush(1, 0, prefix));
+        log.free_all(1);
+        assert_eq!((log.store.frozen().is_none(), log.store.stats().overrun), (is_ended, 0), "{prefix}");
+    }
+}
+
+#[test]
+fn flushed_keys_are_freed_despite_a_checkpoint_once_a_write_waits() {
+    let mut log = Log::with_keys(2000);
+    let limits = Limits { overlay: 64 << 10, ..Limits::default() };
+    log.store.set_limits(limits);
+    log.store.begin_checkpoint(LogIndex(log.next));
+    assert!(log.flush(1, 0, ""));
+    log.free_all(1);
+    assert!(log.store.keys().is_flushing());
+    log.store.set_limits(Limits { is_memory_wanted: true, ..limits });
+    log.free_all(1);
+    assert_eq!(log.store.keys().record_bytes(), 0);
+    let records = Part::Records { from: Bytes::new(), until: None };
+    assert!(log.store.checkpoint_piece(&records, usize::MAX).unwrap().0.len() > 2000 * 100);
+}
+
+#[test]
+fn a_large_collection_ends_a_snapshot_if_it_is_flushed_but_not_if_it_is_deleted() {
+    for is_flushed in [true, false] {
+        let mut log = Log::with_all_slots(Shape::DEFAULT);
+        for start in (0..20_000).step_by(1000) {
+            log.transact(1, all([(bytes("list"), push(start..start + 1000))]), false);
+        }
+        log.store.set_limits(Limits { overlay: 64 << 10, ..Limits::default() });
+        log.store.freeze(LogIndex(log.next));
+        if is_flushed {
+            assert!(log.flush(1, 0, ""));
+        } else {
+            log.transact(1, all([(bytes("list"), Action::Delete)]), false);
+        }
+        log.free_all(1);
+        assert_eq!(log.store.frozen().is_none(), is_flushed);
+    }
 }

@@ -2,6 +2,8 @@
 
 use std::cell::Cell;
 
+use haystack_wire::named_lock;
+
 use super::*;
 use crate::scenario::{MILLIS, SECONDS};
 
@@ -98,4 +100,61 @@ fn an_uncertain_flush_is_settled_before_the_next_write_of_its_connection() {
     store.until("a write", || ask(redis, &format!("MSET {}", each(20, "key# new"))) == "+OK");
     store.pass(5 * SECONDS);
     check(redis, "DBSIZE", ":20");
+}
+
+/// Stores what a native lock would, and returns its fencing token.
+fn take_lock(redis: &mut Raw, name: &str, random: u128) -> String {
+    let owner = String::from_utf8(named_lock::owner("job", random).into()).unwrap();
+    assert_eq!(redis.ask(&["SET", name, &owner, "NX", "PX", "900000"]), "+OK");
+    redis.ask(&["HAYSTACK.TOKEN", name, &owner])
+}
+
+fn token(redis: &mut Raw, name: &str, random: u128) -> String {
+    redis.ask(&["HAYSTACK.TOKEN", name, str::from_utf8(&named_lock::owner("job", random)).unwrap()])
+}
+
+#[test]
+fn every_kind_of_flush_spares_native_locks_and_their_fencing_tokens() {
+    let store = Settings::single(2).start();
+    let long = "p".repeat(300);
+    store.set_users(&[
+        user("admin", "read,write,admin"),
+        user("pager", &format!("read,write,admin k {long}")),
+    ]);
+    let [mut admin, mut pager] = ["admin", "pager"].map(|name| store.login(name));
+    let first = take_lock(&mut admin, "k-lock", 1);
+    let flushes = [
+        "FLUSHDB",
+        "FLUSHALL",
+        "MULTI; FLUSHALL; EXEC",
+        "MULTI; EXISTS k-lock; FLUSHDB; EXEC",
+        "MULTI; GET k-lock; FLUSHDB; EXEC",
+        r#"EVAL "return redis.call('flushdb')" 0"#,
+        r#"EVAL "redis.call('pttl', 'k-lock') return redis.call('flushall')" 0"#,
+    ];
+    for redis in [&mut admin, &mut pager] {
+        for flush in flushes {
+            load(redis, "MSET", "key# old", 20);
+            let replies = redis.pipeline(&format!("HSET khash a 1; {flush}; DBSIZE; KEYS *"));
+            assert!(replies.ends_with("+OK; :1; *1 $6 k-lock"), "{flush}: {replies}");
+            assert_eq!(token(redis, "k-lock", 1), first, "{flush}");
+        }
+    }
+}
+
+#[test]
+fn a_flush_spares_locks_that_a_split_has_moved_or_a_restart_has_loaded() {
+    let store = Settings { partitions: 1, is_durable: true, ..Settings::default() }.start();
+    let redis = &mut store.raw(0);
+    let tokens = TAGS.map(|name| take_lock(redis, name, 1));
+    let flush = |redis: &mut Raw| {
+        load(redis, "MSET", "key# old", 50);
+        check(redis, "FLUSHALL; DBSIZE", ":4");
+        assert_eq!(TAGS.map(|name| token(redis, name, 1)), tokens);
+    };
+    flush(redis);
+    store.split(1);
+    flush(redis);
+    store.restart_all();
+    flush(&mut store.raw(1));
 }
