@@ -2,7 +2,6 @@
 //! a holder has lost its lock, and these clients check that the data beside the locks is gone.
 
 use haystack_wire::level::Feature;
-use haystack_wire::message::caches::PREFIX_BYTES_MAX;
 
 use super::call::WriteOutcome;
 use super::connection::{Connection, command};
@@ -11,14 +10,6 @@ use super::replies::{fate, number};
 use super::units;
 use crate::check::{Check, ensure};
 use crate::operations::locks::{LOCKS, PREFIX};
-
-/// The lines of a users file. No log entry can name the second prefix of `pager`, so its flushes take pages.
-pub(super) fn users(credential: &str) -> String {
-    let long = "p".repeat(PREFIX_BYTES_MAX + 1);
-    format!(
-        "sweeper {credential} read,write,admin {PREFIX}\npager {credential} read,write,admin {PREFIX} {long}\n"
-    )
-}
 
 pub(super) async fn work(mut io: Connection) -> Check {
     let user = if io.dice.coin() { "sweeper" } else { "pager" };
