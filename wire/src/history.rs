@@ -16,6 +16,8 @@ pub const TIMED_MIN: u64 = 1 << 52;
 pub const RESTORABLE_MAX: u64 = 1 << 59;
 /// The status counter with a daemon's wall clock, in milliseconds since 1970.
 pub const CLOCK_COUNTER: &str = "clock.unix_ms";
+/// The status counter with the date by most of the wall clocks that a daemon hears. It is absent if they disagree.
+pub const MAJORITY_CLOCK_COUNTER: &str = "clock.majority_unix_ms";
 
 /// Multiplier from a counted history's ID to its first log position.
 const COUNTED_SCALE: u64 = 1 << 28;

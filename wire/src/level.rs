@@ -40,6 +40,8 @@ levels! {
         MemoryModeConcern,
         /// Flushes that spare named locks: `Flush::spares_locks`, `Query::ListFlushable` and `Test::Flushable`.
         SparedLocks,
+        /// `Call::SetOrigin`, and the snapshots of partitions that have applied it.
+        ClockOrigin,
     }
 }
 

@@ -77,6 +77,7 @@ use retention::Retention;
 use splitter::Splitter;
 use transfer::Transfer;
 
+pub(crate) use clock::Dates;
 pub use image::Image;
 pub use machine::Machine;
 pub(crate) use machine::{Collected, Shape};

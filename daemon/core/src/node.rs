@@ -403,8 +403,8 @@ impl Node {
         self.control.note_driver(terms, findings);
     }
 
-    /// Records the wall clock, in milliseconds since 1970. It is used to number new [histories](haystack_wire::history)
-    /// and to date a new cluster, and is reported in the status.
+    /// Records the wall clock, in milliseconds since 1970. It is used to number new [histories](haystack_wire::history),
+    /// to date a new cluster and to measure outages, and is reported in the status.
     pub const fn note_wall_clock(&mut self, now: Instant, unix_ms: u64) {
         self.worker.wall_clock.set(now, unix_ms);
     }

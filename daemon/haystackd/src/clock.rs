@@ -6,6 +6,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use haystack_wire::Instant;
 use rustix::time::{ClockId, clock_gettime};
 
+/// A reading of the wall clock that takes longer is repeated, up to this many attempts.
+const READING_TIME_MAX: Duration = Duration::from_millis(1);
+const READING_ATTEMPTS_MAX: u32 = 4;
+
 /// A monotonic clock that includes suspended time, so that a resumed leader sees that its lease has expired.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
@@ -21,6 +25,19 @@ impl Clock {
     /// Now, in whole nanoseconds since the origin (wraps after 584 years).
     pub(crate) fn now(&self) -> Instant {
         Instant::from_nanos(boottime() - self.origin)
+    }
+
+    /// [`unix_millis`], and when it was read. A stall between the two would look like a step of the wall clock, and so like
+    /// an outage to a new leader.
+    pub(crate) fn read_wall_clock(&self) -> (Instant, u64) {
+        let mut attempts = 1;
+        loop {
+            let (before, unix_ms, after) = (self.now(), unix_millis(), self.now());
+            if after - before <= READING_TIME_MAX || attempts == READING_ATTEMPTS_MAX {
+                return (after, unix_ms);
+            }
+            attempts += 1;
+        }
     }
 }
 

@@ -48,7 +48,7 @@ use signal_hook_mio::v1_0::Signals;
 use slog::{Logger, debug, info, warn};
 
 use crate::busy_poll::BusyPoll;
-use crate::clock::{Clock, unix_millis};
+use crate::clock::Clock;
 use crate::config::memory::Ceilings;
 use crate::config::{Names, Source};
 use crate::error::Failure;
@@ -450,7 +450,8 @@ impl EventLoop {
         if self.parts.node.poll_timeout().is_some_and(|(at, _)| at <= now) {
             self.note_memory();
             self.note_health(now);
-            self.parts.node.note_wall_clock(now, unix_millis());
+            let (read_at, unix_ms) = self.parts.clock.read_wall_clock();
+            self.parts.node.note_wall_clock(read_at, unix_ms);
             self.parts.node.handle_timeout(now);
         }
         self.ask_for_names(now);

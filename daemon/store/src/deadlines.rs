@@ -1,8 +1,7 @@
 //! The keys' deadlines and the expiry schedule. Times are microseconds on the partition's clock.
 //!
-//! The row of a deadline that was given as a date has that date in eight more bytes.
-//!
-//! Expiry never consults a wall clock: such a date is stored only to be returned to clients.
+//! The row of a deadline that was given as a date has that date in eight more bytes. It is stored only to be returned to
+//! clients.
 //!
 //! # The partition's clock
 //!
@@ -14,18 +13,69 @@
 //!    than the real time between them, and no key expires early.
 //! 3. Only a decided stamp expires a key. A read that finds a key overdue by the leader's time waits for a `Tick` entry,
 //!    so a later leader cannot revive the key.
-//! 4. While a partition has deadlines, locks or watches, its leader appends a `Tick` every 5 s. A replica that starts
-//!    from a split, a snapshot or its disk cannot tell the age of the last stamp. If it leads before it sees a newer one,
-//!    the clock loses up to that period, plus the time without a leader.
+//! 4. While a partition has deadlines, locks or watches, its leader appends a `Tick` every 5 s.
+//! 5. A replica that starts from a split, a snapshot or its disk cannot tell the age of the last stamp. The partition
+//!    therefore also stores its [`Origin`], from which a new leader measures that age by a majority's wall clocks. The
+//!    rules are in `daemon/core/src/group/clock/origin.rs`.
 //!
 //! An expired key is invisible at once, and later ticks free it at a limited pace. Each write of a deadline also frees
 //! two expired keys, so freeing always keeps up with writing.
 
+use haystack_wire::codec::{COUNTER_LIMIT, Reader, put_varint};
 use haystack_wire::message::data::{Date, Expiry};
 
+use crate::restore::RestoreError;
 use crate::rows::Rows;
 use crate::tables::{Table, leading_number};
 use crate::tree::{Key, Lookup};
+
+/// How the partition's clock relates to dates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Origin {
+    /// The latest date at which the clock may have read zero, in microseconds since 1970, or 0 if that is unknown.
+    pub(super) date: u64,
+    /// The part of the clock that was added for outages. It never exceeds the clock.
+    pub(super) outages: u64,
+}
+
+impl Origin {
+    /// Whether the state needs feature level 9.
+    pub(super) const fn is_used(self) -> bool {
+        self.date != 0 || self.outages != 0
+    }
+
+    /// Appends nothing if the origin is unused, so that the state has the bytes and the digest of earlier releases.
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
+        if self.is_used() {
+            put_varint(out, self.date);
+            put_varint(out, self.outages);
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>, clock: u64) -> Result<Self, RestoreError> {
+        let origin = Self { date: reader.varint("origin")?, outages: reader.varint("outages")? };
+        let is_valid = origin.is_used() && origin.date <= COUNTER_LIMIT && origin.outages <= clock;
+        is_valid.then_some(origin).ok_or(RestoreError::Malformed("invalid origin"))
+    }
+}
+
+impl Rows {
+    /// Converts a time on the partition's clock to the *watch clock*, which leaves out the outages. No watcher can read
+    /// during an outage, so subscriptions, the history and the feeds must not age in it.
+    pub(super) const fn watch_time(&self, time: u64) -> u64 {
+        time.saturating_sub(self.origin.outages)
+    }
+
+    /// The decided time on the watch clock.
+    pub(super) const fn watch_clock(&self) -> u64 {
+        self.watch_time(self.clock)
+    }
+
+    /// The inverse of [`Self::watch_time`].
+    pub(super) const fn partition_time(&self, watch_time: u64) -> u64 {
+        watch_time.saturating_add(self.origin.outages)
+    }
+}
 
 fn schedule_key(deadline: u64, key: &[u8]) -> Key {
     let mut row_key = Key::from_slice(&deadline.to_be_bytes());

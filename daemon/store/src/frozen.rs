@@ -13,6 +13,7 @@
 //! more tables. Each of its boundary keys follows a byte for the tree that it divides: 0 for the records, and 1 to 4 for
 //! those tables. A partition with parts of large commits or long events uses format 5, which adds three tables in the same way.
 //! A partition with flushed keys uses format 6, which adds its [tombstones](crate::tombstones) before the boundary keys.
+//! From format 3 on, the bit [`HAS_ORIGIN`] in the format byte says that the clock's origin and outages follow the clock.
 //!
 //! Sessions in ID order: group, index, `ack_below`, number of replies, then the replies in `seq` order. A reply is
 //! `seq - ack_below`, slot (2 bytes), kind (1 byte) and, except for kind 0, a version. The kinds are: 0 never applies, 1
@@ -53,6 +54,8 @@ pub(super) const FORMAT_COLLECTIONS: u8 = 4;
 pub(super) const FORMAT_LARGE: u8 = 5;
 /// The format byte of a state that also has tombstones, and so needs feature level 8.
 pub(super) const FORMAT_FLUSHES: u8 = 6;
+/// Added to the format byte of a state whose clock has an origin, and which so needs feature level 9.
+pub(super) const HAS_ORIGIN: u8 = 0x80;
 /// Marks the length of a value that the digest covers by its blocks. Such a value needs feature level 6.
 pub(super) const PATCHED: usize = 1 << 29;
 /// Maximum bytes per chunk, about a millisecond of work. A single larger element may exceed it.

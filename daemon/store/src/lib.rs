@@ -100,6 +100,7 @@ mod limits;
 mod locks;
 mod machine;
 mod named_locks;
+mod origin;
 mod overlays;
 mod pending;
 mod pins;

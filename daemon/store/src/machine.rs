@@ -157,6 +157,11 @@ impl Store {
         self.keys.rows.clock
     }
 
+    /// The latest date at which the clock may have read zero, in microseconds since 1970, or 0 if that is unknown.
+    pub const fn origin(&self) -> u64 {
+        self.keys.rows.origin.date
+    }
+
     /// The digest of the whole state: keys, values, versions, sessions and cached replies. Each call hashes only the
     /// subscriptions and up to about a thousand recently changed sessions.
     pub fn digest(&self) -> u128 {
@@ -165,6 +170,7 @@ impl Store {
             return digest.value();
         }
         let mut rest = self.keys.rows.clock.to_be_bytes().to_vec();
+        self.keys.rows.origin.encode(&mut rest);
         self.keys.recorder.subscriptions.encode(&mut rest);
         if self.keys.has_collections() {
             rest.extend(self.keys.editor.next_number.to_be_bytes());

@@ -16,11 +16,12 @@ use thiserror::Error;
 
 use crate::digest::{BlockSum, Digest, KeyHash};
 use crate::frozen::{
-    FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, FrozenId, range,
+    FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, FrozenId, HAS_ORIGIN, range,
 };
 use crate::limits::Limits;
 use crate::locks::Locker;
 use crate::machine::Store;
+use crate::origin::Origin;
 use crate::remains::Remains;
 use crate::removals::Removals;
 use crate::replies::{Answer, CachedReply};
@@ -196,7 +197,9 @@ impl Restore {
             return Err(RestoreError::Malformed("duplicate table of contents"));
         }
         let format = reader.u8("format")?;
-        if !(FORMAT..=FORMAT_FLUSHES).contains(&format) {
+        let has_origin = format & HAS_ORIGIN != 0;
+        let format = format & !HAS_ORIGIN;
+        if !(FORMAT..=FORMAT_FLUSHES).contains(&format) || has_origin && format < FORMAT_TABLES {
             return Err(RestoreError::Malformed("unknown format"));
         }
         let group = GroupId::decode(reader)?;
@@ -218,6 +221,9 @@ impl Restore {
             self.store.keys.rows.clock = reader.varint("clock")?;
             if !(1..=COUNTER_LIMIT).contains(&self.store.keys.rows.clock) {
                 return Err(RestoreError::Malformed("invalid clock"));
+            }
+            if has_origin {
+                self.store.keys.rows.origin = Origin::decode(reader, self.store.clock())?;
             }
             for _ in Table::TIMED {
                 self.loaders.push(Loader::new(group, reader.varint("rows")?));

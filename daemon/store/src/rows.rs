@@ -17,6 +17,7 @@ use crate::digest::{Digest, KeyHash};
 use crate::journal::Journal;
 use crate::limits::Limits;
 use crate::named_locks::NamedLocks;
+use crate::origin::Origin;
 use crate::overlays::Overlays;
 use crate::records::Records;
 use crate::removals::Removals;
@@ -35,6 +36,7 @@ pub struct Rows {
     pub(super) applied: LogIndex,
     /// The highest time stamp applied. While it is 0, the tables are empty.
     pub(super) clock: u64,
+    pub(super) origin: Origin,
     pub(super) trees: Trees,
     pub(super) tombstones: Tombstones,
     pub(super) named_locks: NamedLocks,
@@ -62,6 +64,7 @@ impl Rows {
             limits,
             applied: LogIndex::ZERO,
             clock: 0,
+            origin: Origin::default(),
             trees: Trees::new(group, shape, &limits),
             tombstones: Tombstones::default(),
             named_locks: NamedLocks::default(),

@@ -97,7 +97,7 @@ impl<T> ByPattern<T> {
 pub(super) struct Subscription {
     /// The history has every matching change from this position on.
     pub(super) since: LogIndex,
-    /// When the subscription expires, on the partition's clock.
+    /// When the subscription expires, on the watch clock.
     until: u64,
 }
 

@@ -10,7 +10,7 @@
 //!
 //! The history is limited in age and size, and a leader trims it before it refuses a write as `Full`. Dropping a change
 //! raises the oldest valid position of exactly the patterns that it matches, and older positions get `HistoryLost`. A
-//! pattern is dropped once its watchers have stopped asking.
+//! pattern is dropped once its watchers have stopped asking. Ages count on the watch clock, which leaves out outages.
 
 mod feeds;
 mod history;
@@ -60,7 +60,7 @@ impl Watches<'_> {
     /// Whether the history can serve a watcher of `pattern` at `time`. `from` must not exceed the applied index.
     pub fn coverage(self, pattern: &Pattern, from: LogIndex, time: u64) -> Coverage {
         match self.subscriptions.get(pattern).filter(|subscription| subscription.since <= from) {
-            Some(subscription) if subscription.needs_renewal(time) => Coverage::Ending,
+            Some(subscription) if subscription.needs_renewal(self.rows.watch_time(time)) => Coverage::Ending,
             Some(_) => Coverage::Complete,
             None => Coverage::Lost,
         }

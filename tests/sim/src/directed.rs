@@ -16,7 +16,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 
 use crate::Feature;
 use crate::check::{Check, Violation};
-use crate::lab::operations::{self, backups, large_commits};
+use crate::lab::operations::{self, backups, large_commits, outages};
 use crate::lab::redis::eviction::popularity;
 use crate::lab::redis::flushes as redis_flushes;
 use crate::lab::redis::{
@@ -33,7 +33,7 @@ use crate::lab::{
 pub struct Schedule {
     /// The name used by `--scenario` and in reports.
     pub name: &'static str,
-    /// The mutation that this schedule catches. `None` if it measures an optimization instead.
+    /// The mutation that this schedule catches. `None` if it measures an optimization, or random runs catch its mutation.
     pub shows: Option<Mutation>,
     play: fn(Mutations) -> Check,
 }
@@ -152,6 +152,16 @@ table! {
         ReceiptOfForeignSlot => over_seeds(forwarding::a_receipt_in_the_wrong_half),
         PayloadResent => over_seeds(forwarding::an_executor_beside_a_deposed_leader),
         ClockFromUptime => over_seeds(operations::an_expiry_under_changing_leaders),
+        _ => once(outages::outages_of_a_single_node),
+        _ => once(outages::an_outage_after_a_split),
+        _ => once(outages::reboots_with_a_clock_ahead),
+        _ => once(outages::reboots_with_a_clock_behind),
+        WallClocksUnawaited => once(outages::a_reboot_whose_last_clock_decides),
+        _ => once(outages::an_outage_that_is_measured_too_late),
+        _ => once(outages::steps_of_all_wall_clocks),
+        _ => once(outages::a_boot_in_1970),
+        OtherClocksIgnored => once(outages::a_single_replica_with_a_wrong_clock),
+        OutageAgesWatches => once(outages::a_watch_across_a_long_outage),
         ReadIgnoresLock => with_seed_0(operations::a_read_between_commit_and_finish),
         ExpiredWithoutTick => over_seeds(operations::an_expiry_before_a_blackout),
         RecoveredWithoutFence => over_seeds(operations::a_coordinator_that_stalls),
@@ -334,6 +344,11 @@ table! {
         LocksFlushed => Workload::Combined([Feature::Flushes, Feature::Locks]),
         LocksListedForFlush => Workload::Combined([Feature::Flushes, Feature::Locks]),
         LocksEvicted => Workload::Combined([Feature::Locks, Feature::Eviction]),
+        OutageIgnored => Workload::Combined([Feature::Outages, Feature::Expiry]),
+        OwnClockEndsOutage => Workload::Combined([Feature::Outages, Feature::Expiry]),
+        OwnClockSetsOrigin => Workload::Combined([Feature::Outages, Feature::Expiry]),
+        OriginKept => Workload::Combined([Feature::Outages, Feature::Expiry]),
+        OutageUnlimited => Workload::Combined([Feature::Outages, Feature::Expiry]),
     }
 }
 

@@ -140,6 +140,12 @@ features! {
     /// Keys with a time to live.
     Expiry = "expiry", 50 %, needs [Operations],
         sets "", shown by "operations/keys_expired";
+    /// The daemons have wall clocks, one of which may be wrong.
+    WallClocks = "wall_clocks", 80 %, needs [Operations],
+        sets "", shown by "fault/wall_clocks";
+    /// All daemons are down for longer than some keys live.
+    Outages = "outages", 50 %, needs [Durable, WallClocks],
+        sets "", shown by "operations/outages";
     /// Native watches.
     Watches = "watches", 50 %, needs [Operations],
         sets "", shown by "operations/watch_events";

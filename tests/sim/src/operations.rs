@@ -34,12 +34,14 @@ use crate::check::Check;
 use crate::check::references::ReferenceLogs;
 use crate::coverage::Coverage;
 use crate::scenario::operations::{Mix, Workload};
-use crate::scenario::{MICROS, Scenario};
+use crate::scenario::{MICROS, SECONDS, Scenario};
 use calls::{Call, Outcome};
 pub(crate) use user::User;
 
 /// The clock drift that the store is designed to tolerate, in parts per million.
 const TOLERATED_DRIFT: u64 = 500;
+/// For how long a daemon continues a peer's wall clock on its own monotonic clock.
+const READING_AGE_MAX: u64 = 5 * SECONDS;
 
 /// The workloads' recorded history, which survives client crashes.
 #[derive(Debug, Default)]
@@ -66,7 +68,8 @@ impl Observed {
         let Some(mix) = scenario.operations else { return Ok(()) };
         let of = |workload| self.calls.iter().filter(|call| call.workload == workload).collect::<Vec<_>>();
         let drift = u64::from(scenario.drift).saturating_sub(TOLERATED_DRIFT);
-        let clocks = Clocks { drift, jumps: self.jumps.clone() };
+        let memory = if scenario.wall_clocks.is_some() { READING_AGE_MAX } else { 0 };
+        let clocks = Clocks { drift, jumps: self.jumps.clone(), memory };
         counters::check(&of(Workload::Counters))?;
         bank::check(&of(Workload::Bank))?;
         backups::check(&self.backups, &references.commits)?;
@@ -112,11 +115,14 @@ struct Clocks {
     /// Parts per million beyond the tolerated drift.
     drift: u64,
     jumps: Vec<(u64, u64)>,
+    /// For how long a fault of a monotonic clock affects later keys.
+    memory: u64,
 }
 
 impl Clocks {
     /// How far clock faults may put a partition's clock ahead of true time between `from` and `to`.
     fn excess(&self, from: u64, to: u64) -> u64 {
+        let from = from.saturating_sub(self.memory);
         let jumps = self.jumps.iter().filter(|(at, _)| (from..=to).contains(at));
         to.saturating_sub(from) * self.drift / 1_000_000 + jumps.map(|(_, nanos)| nanos).sum::<u64>()
     }

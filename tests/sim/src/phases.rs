@@ -18,6 +18,7 @@ mod deadlines;
 pub(crate) mod distant_backup;
 mod leases;
 mod membership;
+pub(crate) mod outages;
 pub(crate) mod placement;
 pub(crate) mod recovery;
 pub(crate) mod restore;

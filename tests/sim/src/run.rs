@@ -10,6 +10,7 @@ use crate::check::{Check, Property, Violation, ensure};
 use crate::clock::time;
 use crate::cluster::Cluster;
 use crate::features::Feature;
+use crate::phases::outages::run_outages;
 use crate::phases::recovery::recover_lost;
 use crate::phases::restore::restore_backup;
 use crate::phases::run_phases;
@@ -124,7 +125,9 @@ fn run_once(seed: u64, options: &Options) -> Report {
     let mut searches = SearchCounts::default();
     let safety_only = options.safety_only || sim.world.scenario.memory_limit.is_some();
     let violation = guard(Subject::Seed(seed, options.replay(seed)), || {
-        let course = run_phases(&mut sim, until);
+        let course = run_phases(&mut sim, until).and_then(|()| {
+            if options.until.is_some() || safety_only { Ok(()) } else { run_outages(&mut sim) }
+        });
         // Prefer reporting a wrong answer over the liveness violation that it may have caused.
         if course.as_ref().err().is_none_or(|violation| violation.property == Property::Live) {
             check_operations(&sim.world)?;

@@ -15,6 +15,7 @@ pub(crate) mod shape;
 mod steady;
 pub(crate) mod storage;
 mod storm;
+pub(crate) mod wall_clocks;
 
 use std::time::Duration;
 
@@ -193,6 +194,8 @@ pub(crate) struct Scenario {
     pub(crate) timer_grid: u64,
     /// Largest clock drift.
     pub(crate) drift: Ppm,
+    /// `None` if the daemons have no wall clocks.
+    pub(crate) wall_clocks: Option<wall_clocks::WallClocks>,
     /// The read lease in the daemons' config. If zero, leaders confirm each read with a majority.
     pub(crate) lease: Duration,
     /// The share of daemons that simulate a newer release with one more wire version.
@@ -336,6 +339,7 @@ impl Scenario {
             cpu: Cpu { turn: dice.range(2, 20) * MICROS, datagram: dice.range(500, 5_000) },
             timer_grid: if dice.chance(800_000) { MILLIS } else { 1 },
             drift: if dice.coin() && enabled("drift") { dice.magnitude(50, 20_000) as Ppm } else { 0 },
+            wall_clocks: None,
             lease: lease(seed, &enabled),
             later: if enabled("versions") { dice.pick(&[0, 0, 300_000, 700_000]).unwrap_or(0) } else { 0 },
             early_wakeups: if dice.chance(200_000) && enabled("early_wakeups") { 100_000 } else { 0 },
@@ -378,6 +382,10 @@ impl Scenario {
         }
         if options.durable {
             add_disks(seed, &mut drawn, &enabled);
+        }
+        if options.operations && enabled("wall_clocks") {
+            let has_outages = options.durable && enabled("outages");
+            drawn.wall_clocks = Some(wall_clocks::WallClocks::draw(seed, &drawn, has_outages));
         }
         let is_fixed = matches!(options.profile, Profile::Founding | Profile::Steady);
         if !is_fixed && enabled("leases") && enabled("lease_changes") {

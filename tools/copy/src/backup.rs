@@ -22,6 +22,7 @@ use super::lines::Record;
 use crate::clock::unix_ms;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::wall_clocks::Clocks;
 use crate::{output, units};
 use consistent::Stop;
 use destination::Destination;
@@ -150,8 +151,10 @@ fn check_replaceable(file: &Path, cluster: ClusterId) -> Result<(), Failure> {
     Err(Failure::usage(format!("{what}. Choose another name, or pass --force to replace it")))
 }
 
-fn header(map: &PartitionMap) -> Header {
-    Header { cluster: map.cluster, history: map.newest_history(), created_ms: unix_ms() }
+/// A restore deducts the backup's age from each time to live, so the date comes from the cluster's clocks if they are known.
+fn header(map: &PartitionMap, clocks: Option<&Clocks>) -> Header {
+    let created_ms = clocks.map_or_else(unix_ms, Clocks::unix_ms);
+    Header { cluster: map.cluster, history: map.newest_history(), created_ms }
 }
 
 fn unreadable(SlotRange { first, last }: SlotRange, error: &Error, context: &Context) -> Failure {

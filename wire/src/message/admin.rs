@@ -20,6 +20,7 @@
 //! | `latency.read.BOUND`, `latency.write.BOUND` | The responder's latency histograms: see `LATENCY_COUNTERS` |
 //! | `limits.value_bytes` | Its `value_limit`, as far as the cluster's feature level allows |
 //! | `clock.unix_ms` | Its wall clock, in milliseconds since 1970 |
+//! | `clock.majority_unix_ms` | The same by most of the wall clocks that it hears, if they agree |
 //! | `restore.history` | The backup's highest history, while a restore is unfinished |
 //! | `peer.ID.silence_ms` | The time since anything arrived from an unreachable peer, for up to 128 peers |
 //! | `peer.ID.misaddressed` | 1 if a running node, possibly the responder, does not answer at its advertised address, for up to 128 nodes |

@@ -4,7 +4,8 @@
 //! with tags that no [`Command`](super::client::Command) has.
 //!
 //! A call needs the right to write. It also needs the right to read if it is a `Recover`, or has a `Get`, an `Inspect` or a
-//! key with `needs_value`. Only leaders make the calls `Subscribe`, `Tick`, `EndSession`, `TrimHistory` and `Evict`.
+//! key with `needs_value`. Only leaders make the calls `Subscribe`, `Tick`, `SetOrigin`, `EndSession`, `TrimHistory`
+//! and `Evict`.
 //!
 //! A leader appends every call behind the byte 6 and a varint with the time in microseconds. While the partition has
 //! deadlines, it stamps `Write::Delete` and `Write::Cas` in the same way. The declarations of the layouts are in
@@ -330,6 +331,14 @@ pub enum Call {
         ack_below: u64,
         /// The key and the elements.
         addition: Addition,
+    },
+    /// Relates the partition's clock to the wall clocks, so that a later leader can measure an outage. Only leaders propose
+    /// it. It needs feature level 9.
+    SetOrigin {
+        /// The latest date at which the clock may have read zero, in microseconds since 1970, or 0 if that is unknown.
+        origin: u64,
+        /// The microseconds of an outage that this entry's time stamp adds to the clock.
+        outage: u64,
     },
 }
 

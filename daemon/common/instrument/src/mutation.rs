@@ -231,6 +231,22 @@ mutations! {
         ClockFromUptime,
         /// Expiry: a read treats a key as expired based on the leader's clock, before the log has recorded that time.
         ExpiredWithoutTick,
+        /// Outages: a new leader continues from the last time stamp, however old that is.
+        OutageIgnored,
+        /// Outages: a new leader serves before it has heard the wall clocks that could confirm an outage.
+        WallClocksUnawaited,
+        /// Outages: a new leader measures an outage by its own wall clock.
+        OwnClockEndsOutage,
+        /// Outages: a leader takes the origin from its own wall clock.
+        OwnClockSetsOrigin,
+        /// Outages: only the voters' wall clocks count, even if most other nodes contradict them.
+        OtherClocksIgnored,
+        /// Outages: the origin stays as it is when the partition's clock has lost time.
+        OriginKept,
+        /// Outages: a gap of decades counts as an outage.
+        OutageUnlimited,
+        /// Outages: subscriptions and their history age during an outage.
+        OutageAgesWatches,
         /// Expiry: a new deadline for an existing key is acknowledged but not set.
         RenewalIgnored,
         /// Transactions: a transaction that is in the log twice takes effect twice.

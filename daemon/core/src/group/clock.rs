@@ -1,5 +1,7 @@
 //! A replica's estimate of its partition's clock, and the leader's time stamps (docs/internals/partitions.md#time).
 
+mod origin;
+
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -12,12 +14,14 @@ use super::replica::Replica;
 use crate::broadcast::ProposeError;
 use crate::mutation::mutate;
 use crate::store::Store;
+pub(crate) use origin::Dates;
+use origin::Term;
 
 /// The partition's clock is slowed by 1/2000 (500 ppm), so that it never runs ahead of real time. NTP speeds up a
 /// host's clock by at most that much.
 const DRIFT_DIVISOR: u64 = 2000;
 /// While any state depends on the clock, a leader appends a time stamp at least this often. This bounds how far a
-/// restart sets the clock estimate back.
+/// restart sets the clock estimate back if the wall clocks cannot be used.
 const TICK_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -30,33 +34,36 @@ pub(super) struct Clock {
     /// The log index after this leader's last tick.
     tick_end: LogIndex,
     next_tick: Instant,
+    term: Term,
 }
 
 impl Clock {
     /// Starts the estimate from the store's clock, which must have reached its value at or before `now`.
     pub(super) fn new(now: Instant, store: Option<&Store>) -> Self {
         let base = store.map_or(0, Store::clock);
-        Self { base, at: now, stamped: 0, tick_end: LogIndex::ZERO, next_tick: now }
+        Self { base, at: now, stamped: 0, tick_end: LogIndex::ZERO, next_tick: now, term: Term::default() }
     }
 
     /// Forgets the time stamps and ticks that this replica appended as leader, since they may never be decided.
-    pub(super) const fn handle_role_change(&mut self) {
+    pub(super) fn handle_role_change(&mut self, replica: &mut Replica) {
+        replica.awaits_dates = replica.store().is_some();
+        self.term = Term::default();
         self.stamped = 0;
         self.tick_end = LogIndex::ZERO;
     }
 
     fn estimate(&self, now: Instant) -> u64 {
         let elapsed = now.saturating_since(self.at).as_micros() as u64;
-        (self.base + elapsed - elapsed.div_ceil(DRIFT_DIVISOR)).max(1)
+        (self.base + self.term.outage + elapsed - elapsed.div_ceil(DRIFT_DIVISOR)).max(1)
     }
 
     /// A local instant by which the partition's clock will have reached `time`.
     fn instant_of(&self, time: u64) -> Instant {
-        let ahead = time.saturating_sub(self.base);
+        let ahead = time.saturating_sub(self.base + self.term.outage);
         self.at + Duration::from_micros(ahead.saturating_add(ahead / (DRIFT_DIVISOR - 1) + 2))
     }
 
-    /// The partition's clock in microseconds. Valid on a leader that has applied all entries of earlier leaders.
+    /// The partition's clock in microseconds. Valid on a [settled](Replica::is_settled) leader.
     pub(super) fn time(&self, now: Instant, replica: &Replica) -> u64 {
         mutate!(replica, ClockFromUptime => return now.as_nanos() / 1000 + 1);
         self.estimate(now)
@@ -67,6 +74,9 @@ impl Clock {
     pub(super) fn handle_stamp_applied(&mut self, now: Instant, replica: &Replica, index: LogIndex) {
         if replica.broadcast.read_floor().is_none_or(|floor| index < floor) {
             *self = Self::new(now, replica.store());
+        } else {
+            // This leader's first stamp included the outage, which a change of roles can no longer undo.
+            self.base += std::mem::take(&mut self.term.outage);
         }
     }
 
@@ -80,6 +90,16 @@ impl Clock {
         if !replica.is_settled() {
             return Err(ProposeError::NotLeader);
         }
+        self.log_origin(now, replica)?;
+        self.append(now, replica, command)
+    }
+
+    fn append(
+        &mut self,
+        now: Instant,
+        replica: &mut Replica,
+        command: &[u8],
+    ) -> Result<LogIndex, ProposeError> {
         let time = self.time(now, replica);
         let index =
             replica.broadcast.propose(Entry { kind: EntryKind::Command, body: stamp(time, command) })?;
@@ -119,11 +139,11 @@ impl Clock {
     }
 
     pub(super) fn poll_timeout(&self, replica: &Replica) -> Option<Instant> {
-        replica.timed_store().map(|_| self.next_tick)
+        self.term.poll_timeout().or_else(|| replica.timed_store().map(|_| self.next_tick))
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant, replica: &mut Replica) {
-        if self.poll_timeout(replica).is_some_and(|at| at <= now) {
+        if replica.timed_store().is_some() && self.next_tick <= now {
             self.next_tick = now + TICK_PERIOD;
             self.propose_call(now, replica, &Call::Tick { free: 0 });
         }

@@ -76,6 +76,7 @@ impl Group {
                 break;
             }
         }
+        Clock::begin_without_origin(&mut self.replica);
     }
 
     fn on_broadcast_output(&mut self, now: Instant, output: broadcast::Output, sink: &mut Sink) {
@@ -114,7 +115,7 @@ impl Group {
                 }
                 self.requests.handle_role_change(&self.replica, sink);
                 self.initial_map_proposed = false;
-                self.clock.handle_role_change();
+                self.clock.handle_role_change(&mut self.replica);
                 self.evictor = None;
                 self.backups.iter_mut().for_each(|backups| backups.handle_role_change());
                 (self.resolver, self.large) = Default::default();

@@ -46,6 +46,8 @@ pub(super) struct Replica {
     pub(super) machine: Machine,
     pub(super) mutations: Mutations,
     pub(super) applying: Applying,
+    /// Whether the replica has yet to add the time without a leader to the partition's clock, in its current role.
+    pub(super) awaits_dates: bool,
     /// The current view.
     began: ViewStart,
     /// Where the earliest view began that this replica has been in, within the current history.
@@ -105,6 +107,7 @@ impl Replica {
             machine,
             mutations: config.mutations,
             applying: Applying::Current,
+            awaits_dates: false,
             first_start: began.start,
             began,
             epoch: Epoch(0),
@@ -257,8 +260,13 @@ impl Replica {
 
     /// Whether this replica leads, and has applied every entry of earlier leaders. Only then does it know the
     /// partition's latest time stamp.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn has_applied_inherited(&self) -> bool {
         self.broadcast.read_floor().is_some_and(|floor| self.broadcast.applied() >= floor)
+    }
+
+    /// Whether this replica leads, and knows both the partition's state and its time.
+    pub(super) fn is_settled(&self) -> bool {
+        self.has_applied_inherited() && !self.awaits_dates
     }
 
     /// The store, if this replica is a [settled](Self::is_settled) leader whose view has not ended.

@@ -626,6 +626,10 @@ impl Requests {
         // Until the inherited entries are decided, the state may lack writes that an earlier leader acknowledged.
         let settled = cx.replica.broadcast.decided() >= floor || mutated!(cx.replica, ReadBeforeFloor);
         mutate!(cx.replica, VoteBeforeFloor if !self.reads.has_waiting() => let settled = true);
+        // Until the leader has measured an outage, the state may have keys that expired in it.
+        if cx.replica.awaits_dates && cx.replica.has_applied_inherited() {
+            return false;
+        }
         // Once the stop-sign is decided, the next view may accept writes without any promise in this one changing. A
         // vote, a round or a lease would then confirm a stale state.
         if !settled || cx.replica.is_over() {

@@ -69,6 +69,7 @@ fn returns_values(call: &Bytes) -> bool {
             | Call::Flush { .. }
             | Call::Add { .. }
             | Call::Tick { .. }
+            | Call::SetOrigin { .. }
             | Call::EndSession { .. }
             | Call::TrimHistory
             | Call::Evict(_),

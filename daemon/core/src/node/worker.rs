@@ -469,11 +469,15 @@ impl Worker {
             self.throttle.watch(group);
             self.long_writes.watch(now, group);
             self.snapshots.watch(now, group);
+            let wants_dates = group.awaits_dates() || group.lacks_dates();
             if let growth @ 1.. = group.take_backup_growth() {
                 self.handle_backup_growth(now, growth);
             }
             if has_drifted {
                 self.assign_budgets();
+            }
+            if wants_dates {
+                self.supply_dates(now, id);
             }
         }
         true
@@ -546,6 +550,7 @@ impl Worker {
         self.repeat_outdated_recoveries(now, responds);
         self.expire_quarantine(now);
         self.expire_forwards(now);
+        self.review_dates(now);
     }
 
     pub(super) fn set_mode(&mut self, mode: ClusterMode) {

@@ -133,7 +133,11 @@ impl Admitter<'_> {
                 0
             }
             // Only the leader proposes these. `EndSession`, for one, would drop decisions that are not delivered.
-            Call::Tick { .. } | Call::EndSession { .. } | Call::TrimHistory | Call::Evict(_) => {
+            Call::Tick { .. }
+            | Call::SetOrigin { .. }
+            | Call::EndSession { .. }
+            | Call::TrimHistory
+            | Call::Evict(_) => {
                 return Err(Refusal::Forbidden);
             }
         };

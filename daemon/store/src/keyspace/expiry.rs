@@ -1,10 +1,11 @@
 //! Advances the partition's clock, and frees what has expired. Times are microseconds on that clock.
 
 use bytes::Bytes;
+use haystack_instrument::mutation::mutate;
 use haystack_wire::message::data::{Expiry, Feed, KEYS_MAX};
 
 use super::Keyspace;
-use crate::deadlines::set_expiry;
+use crate::deadlines::{Origin, set_expiry};
 use crate::tables::{Table, leading_number};
 use crate::tree::{COPIED_MAX, Key};
 use crate::watches::Happened;
@@ -99,9 +100,18 @@ impl Keyspace {
     }
 
     pub(crate) fn advance_clock(&mut self, time: u64) {
-        let before = self.rows.clock;
-        self.rows.clock = before.max(time);
-        self.recorder.subscriptions.expire(before, self.rows.clock);
+        let before = self.rows.watch_clock();
+        self.rows.clock = self.rows.clock.max(time);
+        self.recorder.subscriptions.expire(before, self.rows.watch_clock());
+    }
+
+    /// Stores the origin, and advances the clock by the part of the way to `time` that an outage has taken.
+    pub(crate) fn set_origin(&mut self, time: u64, origin: u64, outage: u64) {
+        // The watch clock stands still for this part, and must not go back.
+        let outage = outage.min(time.saturating_sub(self.rows.clock));
+        mutate!(self.rows.limits, OutageAgesWatches => let outage = outage.min(1));
+        self.rows.clock += outage;
+        self.rows.origin = Origin { date: origin, outages: self.rows.origin.outages + outage };
     }
 
     /// Removes the key if it has expired or been flushed. Called before every change to a key, so that no change builds

@@ -49,6 +49,9 @@ impl Store {
         let mut reader = shared.as_ref().map_or_else(|| Reader::new(body), Reader::shared);
         let call = Call::decode(&mut reader).ok().filter(|_| reader.remaining() == 0)?;
         // The clock advances only after decoding: a replica that halts at this entry must be left unchanged.
+        if let Call::SetOrigin { origin, outage } = call {
+            self.keys.set_origin(time, origin, outage);
+        }
         self.keys.advance_clock(time);
         Some(match call {
             Call::Execute { session, seq, ack_below, transaction, remote } => {
@@ -69,7 +72,8 @@ impl Store {
                 Ok(()) => self.keys.recorder.subscribe(&self.keys.rows, &pattern, from).into(),
                 Err(refusal) => self.keys.rows.refuse_slot(refusal),
             },
-            // The leader proposes the next four calls itself, so their outcome is unused.
+            // The leader proposes the next five calls itself, so their outcome is unused.
+            Call::SetOrigin { .. } => Outcome::SessionExpired,
             Call::Evict(victims) => {
                 self.keys.evict(&victims);
                 Outcome::SessionExpired

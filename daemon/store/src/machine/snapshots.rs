@@ -9,7 +9,7 @@ use haystack_wire::message::snapshot::Part;
 use super::Store;
 use crate::frozen::{
     Chunk, ENCODED_OVERHEAD, FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, Frozen,
-    FrozenId,
+    FrozenId, HAS_ORIGIN,
 };
 use crate::limits::RECORD_OVERHEAD;
 use crate::tables::Table;
@@ -134,7 +134,7 @@ impl Store {
             added.iter().for_each(|table| put_varint(header, rows.table(*table).len()));
             tables += added.len();
         };
-        let mut header = vec![format];
+        let mut header = vec![format | if rows.origin.is_used() { HAS_ORIGIN } else { 0 }];
         rows.group.encode(&mut header);
         rows.first.encode(&mut header);
         rows.last.encode(&mut header);
@@ -142,6 +142,7 @@ impl Store {
         put_varint(&mut header, rows.records().len());
         if format >= FORMAT_TABLES {
             put_varint(&mut header, rows.clock);
+            rows.origin.encode(&mut header);
             put_counts(&mut header, &Table::TIMED);
             self.keys.recorder.subscriptions.encode(&mut header);
         }

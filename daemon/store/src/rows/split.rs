@@ -107,6 +107,7 @@ impl Rows {
             limits: self.limits,
             applied: index + 1,
             clock: self.clock,
+            origin: self.origin,
             trees,
             tombstones,
             named_locks,

@@ -3,6 +3,7 @@
 mod collections;
 mod feeds;
 mod limits;
+mod outages;
 
 mod receipts;
 

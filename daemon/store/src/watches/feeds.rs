@@ -110,6 +110,7 @@ impl Watches<'_> {
         let rows = self.rows.table(Table::Feeds);
         let rows = (rows.len() > 0).then(|| rows.iter(None)).into_iter().flatten();
         rows.map(move |row| (leading_number(row.value) / step + 1).saturating_mul(step).saturating_add(age))
+            .map(move |deadline| self.rows.partition_time(deadline))
     }
 }
 
@@ -121,7 +122,7 @@ impl Recorder {
         }
         let row_key = [&rows.current_version().index.0.to_be_bytes()[..], &[feed as u8], key].concat();
         let is_long = payload.len() > VALUE_LIMIT;
-        let row_value = [&rows.clock.to_be_bytes()[..], if is_long { &[] } else { payload }].concat();
+        let row_value = [&rows.watch_clock().to_be_bytes()[..], if is_long { &[] } else { payload }].concat();
         rows.set_row(Table::Feeds, &row_key, Some(&row_value));
         if is_long {
             self.add_payload(rows, Payloads::POSTS, &row_key, payload);

@@ -135,7 +135,9 @@ impl Watches<'_> {
     /// The time at which each recorded change may be dropped, oldest first.
     pub(crate) fn history_deadlines(self) -> impl Iterator<Item = u64> {
         let times = self.rows.table(Table::History).iter(None).map(|row| leading_number(row.value));
-        times.map(|time| (time / AGE_STEP + 2).saturating_mul(AGE_STEP).saturating_add(AGE_MAX))
+        times
+            .map(|time| (time / AGE_STEP + 2).saturating_mul(AGE_STEP).saturating_add(AGE_MAX))
+            .map(move |deadline| self.rows.partition_time(deadline))
     }
 }
 
@@ -149,7 +151,7 @@ impl Recorder {
             }
             _ if !self.subscriptions.has_room_for(pattern) => Response::TooManyWatchers,
             _ => {
-                self.subscriptions.renew(pattern, rows.applied, rows.clock);
+                self.subscriptions.renew(pattern, rows.applied, rows.watch_clock());
                 Response::Changes { next: from.unwrap_or(rows.applied), events: Vec::new() }
             }
         }
@@ -179,7 +181,7 @@ impl Recorder {
             }
         };
         let row_key = [&index.0.to_be_bytes()[..], &ordinal.to_be_bytes(), key].concat();
-        let row_value = [&rows.clock.to_be_bytes()[..], &[kind], value].concat();
+        let row_value = [&rows.watch_clock().to_be_bytes()[..], &[kind], value].concat();
         let before = self.watches(rows).history_bytes();
         rows.set_row(Table::History, &row_key, Some(&row_value));
         // A split can leave the history far above its limit. To bound the work per entry, shrink it only by the size of

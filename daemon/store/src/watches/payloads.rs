@@ -57,7 +57,8 @@ impl Payloads {
 
     fn deadline(self, rows: &Rows) -> Option<u64> {
         let event = rows.row(self.events, &self.oldest(rows)?);
-        Some(event.map_or(0, |event| leading_number(event.value)).saturating_add(self.age_max))
+        let time = event.map_or(0, |event| leading_number(event.value));
+        Some(rows.partition_time(time.saturating_add(self.age_max)))
     }
 }
 

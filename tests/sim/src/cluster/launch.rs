@@ -32,6 +32,7 @@ pub(super) fn start_process(sim: &mut Cluster, host: usize) -> Check {
     let rng = Rng::from_u64(sim.world.dice.u64());
     let clock = sim.world.hosts[host].clock;
     sim.world.coverage.add("fault", "drift", u64::from(clock.drifts()));
+    sim.world.coverage.add("fault", "wall_clocks", u64::from(sim.world.scenario.wall_clocks.is_some()));
     let process = if sim.world.daemons().contains(&host) {
         let joins = sim.world.hosts[host].boot == 0 && sim.world.scenario.joiner(host).is_some();
         sim.world.coverage.add("fault", "joiners", u64::from(joins));

@@ -80,6 +80,9 @@ impl Cluster {
         let is_due = daemon.node.poll_timeout().is_some_and(|(due, _)| due <= local);
         if is_due || world.dice.chance(world.scenario.early_wakeups) {
             daemon.node.note_processor(daemon.processor);
+            if let Some(clocks) = &world.scenario.wall_clocks {
+                daemon.node.note_wall_clock(local, clocks.unix_ms(at, now));
+            }
             daemon.node.handle_timeout(local);
             if !is_due {
                 world.coverage.add("fault", "early_wakeups", 1);

@@ -2,6 +2,7 @@
 
 pub(crate) mod backups;
 pub(crate) mod large_commits;
+pub(crate) mod outages;
 
 use bytes::Bytes;
 use haystack_core::mutation::Mutations;

@@ -77,6 +77,8 @@ fn target(origin: &Scenario) -> Scenario {
         mandate: if origin.later == 0 { Mandate::Restore } else { Mandate::Presumed },
         admins: Habits::default(),
         redis: None,
+        // The reference logs cannot begin at the positions of a timed history.
+        wall_clocks: None,
         operations: Some(Mix { patience: (10 * SECONDS, 10 * SECONDS), ..Mix::default() }),
         session_ttl: Duration::from_secs(900),
         ..origin.clone()

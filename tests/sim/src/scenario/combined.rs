@@ -12,6 +12,7 @@ use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 use super::admins::AdminAction;
 use super::faults::Shortage;
 use super::options::{AtMost, Options, Size};
+use super::wall_clocks::WallClocks;
 use super::{Losses, MILLIS, Profile, SECONDS, Scenario, gateways, operations};
 use crate::features::{Feature, Features};
 
@@ -67,6 +68,8 @@ pub(super) fn apply(seed: u64, features: Features, scenario: &mut Scenario) {
     if is_small(seed) {
         scale_down(seed, scenario);
     }
+    let has_outages = features.contains(&Feature::Outages);
+    scenario.wall_clocks = drawn(Feature::WallClocks).map(|_| WallClocks::draw(seed, scenario, has_outages));
     if let Some(mut dice) = drawn(Feature::Upgrade) {
         // One such member holds the level down. A short storm has no time to restart all.
         scenario.previous_release =

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use bytes::Bytes;
-use haystack_client::{AdminTarget, Connection};
+use haystack_client::Connection;
 use haystack_status::json;
 use haystack_wire::internal::claimed_queue;
 use schemars::JsonSchema;
@@ -16,7 +16,7 @@ use super::merge::{Merge, Tally};
 use super::selection::{ExpiryJson, Selection};
 use super::suffix::Suffix;
 use crate::backup::{BackupJson, Source, Summary, shape};
-use crate::clock::{now, unix_ms};
+use crate::clock::now;
 use crate::context::{Context, confirm, say};
 use crate::failure::{ErrorJson, Exit, Failure};
 use crate::output::{self, count, quoted, quoted_key};
@@ -75,16 +75,18 @@ pub enum Existing<'a> {
 /// Restores the selected keys, and reports the counts even if it cannot finish.
 pub fn restore_prefix(
     mut source: Source,
-    selection: &Selection<'_>,
+    mut selection: Selection<'_>,
     existing: Existing<'_>,
     start: Instant,
     context: &Context,
 ) -> Result<Exit, Failure> {
     let mut matched = 0;
+    let mut has_expiring = false;
     let mut queues = BTreeSet::new();
     let summary = source.verify(|record| {
         if selection.matches(record) {
             matched += u64::from(record.is_last());
+            has_expiring |= record.ttl_ms.is_some();
             queues.extend(
                 claimed_queue(&record.key).filter(|_| holds_claims(record)).map(Bytes::copy_from_slice),
             );
@@ -111,8 +113,9 @@ pub fn restore_prefix(
     if selection.prefix.is_empty() && matches!(existing, Existing::Overwrite { is_confirmed: false }) {
         confirm(&format!("an empty prefix overwrites ALL keys{database} that are in {name}"))?;
     }
-    let mut connection = connect(&summary, selection, context)
+    let mut connection = connect(&summary, has_expiring.then_some(&mut selection), context)
         .map_err(|failure| failure.prefixed(&format!("cannot restore {name}")))?;
+    let selection = &selection;
     let interrupted = stop_after_cleanup()?;
     let overwrites = matches!(existing, Existing::Overwrite { .. });
     let queues = Vec::from_iter(queues);
@@ -229,7 +232,12 @@ fn missing_copies(tally: &Tally, copies: &Tally, context: &Context) -> Option<Fa
     Some(unfinished(&cause, [tally, copies], "Some kept keys may lack their copy"))
 }
 
-fn connect(summary: &Summary, selection: &Selection<'_>, context: &Context) -> Result<Connection, Failure> {
+/// Connects, and measures the backup's age for a selection that has keys with a time to live.
+fn connect(
+    summary: &Summary,
+    expiring: Option<&mut Selection<'_>>,
+    context: &Context,
+) -> Result<Connection, Failure> {
     let failed = |error| context.failure(&error, false);
     let mut connection = context.open()?;
     let origin = summary.header.cluster;
@@ -237,12 +245,9 @@ fn connect(summary: &Summary, selection: &Selection<'_>, context: &Context) -> R
     if origin != cluster {
         say(&format!("the backup is of cluster {}, and this is cluster {}", origin.short(), cluster.short()));
     }
-    if selection.drops_expired {
-        let asked = now();
-        let statuses = [context.open_for_status()?.status_of(AdminTarget::Any).map_err(failed)?];
-        if let Some(reason) = Clocks::new(&statuses, unix_ms(), now() - asked).doubtful_age() {
-            return Err(Failure::new(Exit::Refused, reason));
-        }
+    if let Some(selection) = expiring.filter(|selection| selection.drops_expired) {
+        let clocks = Clocks::ask(&mut context.open_for_status()?).map_err(failed)?;
+        selection.measure_age(&clocks, &summary.header)?;
     }
     Ok(connection)
 }

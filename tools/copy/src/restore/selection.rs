@@ -9,7 +9,7 @@ use haystack_wire::internal::{claimed_queue, is_listed};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::clocks::SKEW_MAX_MS;
+use super::clocks::Clocks;
 use crate::archive::{Header, Item, Reader, Summary};
 use crate::backup::source::{Source, unusable};
 use crate::clock::{now, unix_ms};
@@ -30,7 +30,7 @@ pub struct Selection<'a> {
     /// The stored form of the prefix, or `None` to select all keys of all databases.
     scope: Option<Bytes>,
     pub(super) drops_expired: bool,
-    /// The backup's age at `start`. It is counted from the backup's beginning, so no key outlives its original deadline.
+    /// The backup's age at `start`.
     age: Duration,
     start: Instant,
 }
@@ -45,31 +45,35 @@ pub struct Expiries {
 }
 
 impl<'a> Selection<'a> {
-    /// An empty `prefix` without a `db` selects all databases. Dropping expired keys fails for a backup from the future.
-    pub fn new(
-        prefix: &'a [u8],
-        db: Option<Database>,
-        drops_expired: bool,
-        header: &Header,
-    ) -> Result<Self, Failure> {
-        let time = unix_ms();
-        let ahead = header.created_ms.saturating_sub(time);
-        if drops_expired && ahead > SKEW_MAX_MS {
-            let reason = format!(
-                "its age is unknown, as it is dated {} ahead of this host's clock. Correct the clock, or omit --drop-expired",
-                about_time(Duration::from_millis(ahead))
-            );
-            return Err(Failure::new(Exit::Refused, reason));
-        }
-        Ok(Self {
+    /// An empty `prefix` without a `db` selects all databases.
+    pub fn new(prefix: &'a [u8], db: Option<Database>, drops_expired: bool, header: &Header) -> Self {
+        Self {
             prefix,
             db,
             scope: (!prefix.is_empty() || db.is_some())
                 .then(|| [db.unwrap_or_default().prefix(), prefix].concat().into()),
             drops_expired,
-            age: Duration::from_millis(time.saturating_sub(header.created_ms)),
+            age: Duration::from_millis(unix_ms().saturating_sub(header.created_ms)),
             start: now(),
-        })
+        }
+    }
+
+    /// Measures the backup's age by the cluster's clocks instead of this host's. Call this before restoring any record with
+    /// a time to live.
+    ///
+    /// # Errors
+    /// If the age is doubtful. A wrong one would revive keys or drop live ones, so the operator must choose.
+    pub fn measure_age(&mut self, clocks: &Clocks, header: &Header) -> Result<(), Failure> {
+        if let Some(reason) = clocks.doubtful_age(header.created_ms).filter(|_| self.drops_expired) {
+            let message = format!(
+                "its age is unknown, as {reason}. Correct the wrong clock, or pass --keep-expired to restore each key \
+                 with the time to live that it had in the backup"
+            );
+            return Err(Failure::new(Exit::Refused, message));
+        }
+        self.age = Duration::from_millis(clocks.unix_ms().saturating_sub(header.created_ms));
+        self.start = now();
+        Ok(())
     }
 
     pub(super) fn matches(&self, record: &Record) -> bool {
@@ -105,15 +109,14 @@ impl<'a> Selection<'a> {
     pub fn report(&self, Expiries { expiring, expired }: Expiries) -> ExpiryJson {
         let keys = count(expired, "key");
         let age = about_time(self.age);
-        if self.drops_expired {
+        if self.drops_expired && expiring + expired > 0 {
             say(&format!(
                 "dropped {keys} that expired in the {age} since the backup; {} will expire at the original time",
                 count(expiring, "key")
             ));
         } else if expiring > 0 {
             say(&will_expire(expiring));
-            let advice = if expired > 0 { "; --drop-expired leaves such keys out" } else { "" };
-            say(&format!("{keys} would have expired in the {age} since the backup{advice}"));
+            say(&format!("{keys} would have expired in the {age} since the backup"));
         }
         let dropped = if self.drops_expired { expired } else { 0 };
         ExpiryJson { age_seconds: self.age.as_secs_f64(), expiring, expired, dropped }
@@ -129,7 +132,7 @@ pub struct ExpiryJson {
     expiring: u64,
     /// The number of written or dropped keys that would have expired by now.
     expired: u64,
-    /// The number of keys that `--drop-expired` left out.
+    /// The number of expired keys that were left out.
     dropped: u64,
 }
 

@@ -17,7 +17,7 @@ STREAMS:
     which needs room for all of it
 
 EXPIRY:
-    A backup stores the remaining time to live. After `restore`, a key or a held lock returns with that time";
+    After `restore`, a key expires at its original time. Until then, a held lock returns too";
 
 /// Arguments of `backup`.
 #[derive(Clone, Debug, StructOpt)]

@@ -80,7 +80,7 @@ pub(crate) struct Put {
     /// Value, or `-` to read standard input; if it starts with `-`, put `--` before it
     #[structopt(value_name = "VALUE", parse(from_os_str))]
     pub(crate) value: OsString,
-    /// Delete the key after this time, such as 30s or 12h. The time pauses while all replicas are down
+    /// Delete the key after this time, such as 30s or 12h
     /// [default: never, even if the key had a time to live]
     #[structopt(long, value_name = "DURATION", parse(try_from_str = ttl_ms), allow_hyphen_values = true)]
     pub(crate) ttl: Option<u64>,
@@ -140,7 +140,7 @@ pub(crate) struct Cas {
     /// New value, or `-` to read standard input; if it starts with `-`, put `--` before it
     #[structopt(value_name = "NEW", parse(from_os_str))]
     pub(crate) new: OsString,
-    /// Delete the key after this time, such as 30s or 12h. The time pauses while all replicas are down
+    /// Delete the key after this time, such as 30s or 12h
     /// [default: never, even if the key had a time to live]
     #[structopt(long, value_name = "DURATION", parse(try_from_str = ttl_ms), allow_hyphen_values = true)]
     pub(crate) ttl: Option<u64>,
@@ -168,7 +168,7 @@ pub(crate) struct Expire {
     /// Key; if it starts with `-`, put `--` before it
     #[structopt(value_name = "KEY", parse(from_os_str))]
     pub(crate) key: OsString,
-    /// Time to live from now, such as 30s or 12h. The time pauses while all replicas are down
+    /// Time to live from now, such as 30s or 12h
     #[structopt(value_name = "DURATION", parse(try_from_str = ttl_ms))]
     pub(crate) ttl: u64,
     #[structopt(flatten)]
@@ -188,7 +188,7 @@ pub(crate) struct Incr {
     #[structopt(value_name = "BY", default_value = "1", parse(try_from_str = amount))]
     pub(crate) by: i64,
     /// If this creates the key, delete it after this time, as for a fixed-window rate limit. An existing key keeps its
-    /// expiry. The time pauses while all replicas are down
+    /// expiry
     #[structopt(long, value_name = "DURATION", parse(try_from_str = ttl_ms), allow_hyphen_values = true)]
     pub(crate) ttl: Option<u64>,
     #[structopt(flatten)]

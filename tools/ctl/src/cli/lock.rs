@@ -37,8 +37,7 @@ pub(crate) struct Lock {
     /// Name of the lock, which is the key that holds it. Use a name that holds no data
     #[structopt(value_name = "NAME", parse(from_os_str))]
     pub(crate) name: OsString,
-    /// Time after which the lock of a dead or disconnected holder expires; at least 1s. The time pauses while all
-    /// replicas are down
+    /// Time after which the lock of a dead or disconnected holder expires; at least 1s
     #[structopt(
         long,
         value_name = "DURATION",

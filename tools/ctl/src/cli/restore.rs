@@ -10,7 +10,7 @@ use structopt::StructOpt;
 use super::{Db, Options};
 
 const HELP: &str = "EXPIRY:
-    Without --drop-expired, a key or a held lock returns with the time to live that it had left in the backup
+    Keys expire at their original time, and those that have expired since the backup are left out
 
 DATABASES:
     A prefix applies to database 0, or to that of --db. An empty prefix without --db matches the keys of all databases.
@@ -46,9 +46,12 @@ pub(crate) struct Restore {
     /// Do not ask for confirmation of --overwrite with an empty prefix, which matches every key
     #[structopt(long, requires = "overwrite")]
     pub(crate) yes: bool,
-    /// Deduct the backup's age from each time to live, and leave out the keys that have none left
+    /// Give each key the time to live that it had in the backup. This revives expired sessions and locks
     #[structopt(long)]
-    pub(crate) drop_expired: bool,
+    pub(crate) keep_expired: bool,
+    /// The default. Scripts for earlier releases pass it
+    #[structopt(long = "drop-expired", hidden = true, conflicts_with = "keep-expired")]
+    _drop_expired: bool,
     /// Issue only fencing tokens above TOKEN, the highest that was ever issued, and proceed even if clocks disagree
     #[structopt(long, value_name = "TOKEN", parse(try_from_str = token), conflicts_with_all = &["prefix", "given"])]
     pub(crate) tokens_above: Option<u64>,

@@ -323,7 +323,7 @@ fn an_invalid_number_error_states_the_valid_values() {
 #[test]
 fn command_help_states_the_caveats() {
     for (command, phrase) in [
-        ("put", "pauses while all replicas are down"),
+        ("restore", "revives expired sessions"),
         ("dump", "a held lock returns"),
         ("backup", "a held lock returns"),
         ("txn", "its writes were applied"),

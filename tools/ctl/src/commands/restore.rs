@@ -32,7 +32,7 @@ use crate::failure::{Exit, Failure};
 use crate::output;
 use checks::Sizes;
 use saved::{Saved, say_unrestored};
-use target::Target;
+use target::{Target, choose_floor};
 
 /// Restores a backup.
 ///
@@ -51,15 +51,14 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     let name = source.name().to_owned();
     let not_begun = |failure: Failure| failure.prefixed(&format!("cannot restore {name}"));
     let prefix = asked.prefix.as_deref().unwrap_or_default().as_encoded_bytes();
-    let selection =
-        Selection::new(prefix, asked.db.given, asked.drop_expired, &source.header()?).map_err(not_begun)?;
+    let mut selection = Selection::new(prefix, asked.db.given, !asked.keep_expired, &source.header()?);
     if is_partial {
         let existing = match &asked.suffix {
             Some(suffix) => Existing::Copy(suffix),
             None if asked.overwrite => Existing::Overwrite { is_confirmed: asked.yes },
             None => Existing::Keep,
         };
-        return restore_prefix(source, &selection, existing, start, context);
+        return restore_prefix(source, selection, existing, start, context);
     }
     let saved = asked.file.is_dir().then(|| Saved::read(&asked.file)).transpose().map_err(not_begun)?;
     let mut sizes = Sizes::new();
@@ -86,7 +85,15 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     let mut target = Target::connect(context).map_err(not_begun)?;
     // The users and the memory limit must not reach a cluster that has keys, so check for those first.
     let is_fresh = saved.is_some() && !target.check(&Sizes::new(), false).map_err(not_begun)?.0;
-    let mut check = || Ok((target.check(&sizes, true)?, target.choose_floor(asked, &summary.header)?));
+    let mut check = || {
+        let checked = target.check(&sizes, true)?;
+        let clocks = target.read_clocks()?;
+        let floor = choose_floor(&clocks, asked, &summary.header)?;
+        if sizes.expiring > 0 {
+            selection.measure_age(&clocks, &summary.header)?;
+        }
+        Ok((checked, floor))
+    };
     let ((resumed, splits), floor) = match saved.as_ref().filter(|_| is_fresh) {
         Some(saved) => saved
             .with_memory_limit(context, check)

@@ -48,7 +48,7 @@ impl Kind {
     /// Classifies an encoded command by its tag.
     pub const fn of(bytes: &[u8]) -> Self {
         match bytes {
-            [16..32, ..] => Self::Call,
+            [16..32 | 64, ..] => Self::Call,
             [32..64, ..] => Self::Query,
             _ => Self::Command,
         }
@@ -206,6 +206,7 @@ tagged!(Call {
     26 => Evict(victims: Many::of(VICTIMS_MAX, 4, Plain)),
     27 => Flush { session: Plain, seq: Counter, ack_below: Counter, flush: Plain },
     28 => Add { session: Plain, seq: Counter, ack_below: Counter, addition: Plain },
+    64 => SetOrigin { origin: Counter, outage: Counter },
 });
 
 tagged!(Query {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::frame::Class;
-use haystack_wire::history::CLOCK_COUNTER;
+use haystack_wire::history::{CLOCK_COUNTER, MAJORITY_CLOCK_COUNTER};
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{
@@ -181,6 +181,8 @@ impl StatusCollector {
         status
             .counters
             .extend(cx.worker.wall_clock.unix_ms(cx.now).map(|time| (CLOCK_COUNTER.to_owned(), time)));
+        let majority = cx.worker.wall_clock.majority_unix_ms(cx.now);
+        status.counters.extend(majority.map(|time| (MAJORITY_CLOCK_COUNTER.to_owned(), time)));
         status.counters.extend(cx.worker.mode().settings_to_counters());
         status.counters.extend(min_replicas_counter(cluster));
         let backups = cluster.backup_verdict(cx.now, cx.transport);

@@ -1,18 +1,192 @@
-//! The wall clock, between the driver's readings of it.
+//! The wall clocks of this node and of its peers, and the dates that a majority of them supports.
+//!
+//! A peer's health probe carries its wall clock. That was read before the probe arrived, and after the peer had received the
+//! probe that it echoes, so each probe bounds the clock from both sides.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::level::Feature;
+use haystack_wire::message::health::Probe;
+use haystack_wire::sorted::SortedMap;
+use slog::warn;
 
-/// The latest reading: when it was taken, and the milliseconds since 1970.
+use super::Worker;
+use crate::group::{Dates, Group};
+use crate::mutation::mutate;
+
+/// How long a peer's reading counts. It outlasts a failover, so that the new leader need not wait for the failed one.
+const READING_TTL: Duration = Duration::from_secs(5);
+/// Two monotonic clocks drift apart by at most this fraction of the time.
+const DRIFT_DIVISOR: u64 = 1000;
+/// Correct wall clocks differ by at most this many microseconds.
+const SKEW_MAX: i64 = 1_000_000;
+/// The microseconds that a reading loses, since it is twice rounded down to milliseconds.
+const ROUNDING: i64 = 2000;
+/// Later dates count as this one, which is in the year 10889, so that no sum overflows.
+const UNIX_MS_MAX: u64 = 1 << 48;
+
+/// Bounds on a wall clock, in microseconds since 1970 less this node's monotonic clock.
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    least: i64,
+    most: i64,
+}
+
+impl Reading {
+    /// A clock that showed `unix_ms` at some time from `from_us` to `until_us` on the monotonic clock.
+    fn new(unix_ms: u64, from_us: u64, until_us: u64) -> Self {
+        let date = unix_ms.min(UNIX_MS_MAX).cast_signed() * 1000;
+        Self { least: date - until_us.cast_signed(), most: date + ROUNDING - from_us.cast_signed() }
+    }
+
+    /// The bounds after this time.
+    const fn aged(self, age: Duration) -> Self {
+        let drift = (age.as_micros() as u64 / DRIFT_DIVISOR).cast_signed();
+        Self { least: self.least - drift, most: self.most + drift }
+    }
+
+    /// Narrows the bounds by earlier ones, so that a slow probe costs no precision. Bounds that contradict each other show
+    /// that the clock was set.
+    fn narrowed(self, earlier: Self) -> Self {
+        let both = Self { least: self.least.max(earlier.least), most: self.most.min(earlier.most) };
+        if both.least <= both.most { both } else { self }
+    }
+}
+
+/// The dates by `count` clocks, of which these were heard.
+fn dates_of(readings: &[Reading], count: usize) -> Dates {
+    let majority = count / 2 + 1;
+    let unheard = count - readings.len();
+    let mut reached: Vec<i64> = readings.iter().map(|it| it.least).collect();
+    let mut not_passed: Vec<i64> = readings.iter().map(|it| it.most).collect();
+    reached.sort_unstable_by(|a, b| b.cmp(a));
+    not_passed.sort_unstable();
+    // Any majority has a correct clock, and the other correct ones are at most `SKEW_MAX` ahead of it. One of those may be
+    // the one that later confirms an outage, so the bound must cover them all, also those that were not heard.
+    let latest = not_passed.get(majority - 1).map(|date| {
+        let limit = date + SKEW_MAX;
+        let plausible = readings.iter().filter(|it| it.least <= limit).map(|it| it.most.min(limit));
+        plausible.max().filter(|_| unheard == 0).unwrap_or(limit)
+    });
+    let attainable = (majority - 1).checked_sub(unheard).and_then(|rank| reached.get(rank).copied());
+    Dates { earliest: reached.get(majority - 1).copied(), latest, attainable }
+}
+
 #[derive(Debug, Default)]
-pub(in crate::node) struct WallClock(Option<(Instant, u64)>);
+pub(in crate::node) struct WallClock {
+    /// The driver's latest reading: when it was taken, and the milliseconds since 1970.
+    own: Option<(Instant, u64)>,
+    /// Each peer's clock, and when its latest probe arrived.
+    peers: SortedMap<NodeId, (Instant, Reading)>,
+}
 
 impl WallClock {
     pub(in crate::node) const fn set(&mut self, now: Instant, unix_ms: u64) {
-        self.0 = Some((now, unix_ms));
+        self.own = Some((now, unix_ms));
     }
 
     /// Milliseconds since 1970, if the driver has a wall clock.
     pub(in crate::node) fn unix_ms(&self, now: Instant) -> Option<u64> {
-        self.0.map(|(read, unix_ms)| unix_ms + now.saturating_since(read).as_millis() as u64)
+        self.own.map(|(read, unix_ms)| unix_ms + now.saturating_since(read).as_millis() as u64)
+    }
+
+    pub(in crate::node) fn handle_probe(&mut self, now: Instant, from: NodeId, probe: &Probe) {
+        let (Some(unix_ms), Some(echo)) = (probe.unix_ms, probe.echo) else { return };
+        let held = Duration::from_micros(echo.held_us);
+        let (from_us, until_us) = (echo.sent_us.saturating_add(echo.held_us), now.as_nanos() / 1000);
+        // An old echo bounds the clock only loosely, and one from the future is that of an earlier process.
+        if held > READING_TTL || echo.sent_us > until_us {
+            return;
+        }
+        // The bounds cross if a node has stalled between reading its monotonic clock and receiving a probe. Either may then
+        // be wrong, so both count. The peer has measured `held` on its own monotonic clock, which drifts.
+        let reading = Reading::new(unix_ms, from_us.min(until_us), until_us.max(from_us)).aged(held);
+        let narrowed = self.of_peer(now, from).map_or(reading, |earlier| reading.narrowed(earlier));
+        self.peers.insert(from, (now, narrowed));
+    }
+
+    fn of_self(&self) -> Option<Reading> {
+        self.own.map(|(read, unix_ms)| Reading::new(unix_ms, read.as_nanos() / 1000, read.as_nanos() / 1000))
+    }
+
+    fn of_peer(&self, now: Instant, node: NodeId) -> Option<Reading> {
+        let (arrival, reading) = self.peers.get(&node)?;
+        let age = now.saturating_since(*arrival);
+        (age <= READING_TTL).then(|| reading.aged(age))
+    }
+
+    /// The clocks of this node and of all peers that it hears.
+    fn heard(&self, now: Instant) -> Vec<Reading> {
+        self.peers.keys().filter_map(|node| self.of_peer(now, *node)).chain(self.of_self()).collect()
+    }
+
+    /// Milliseconds since 1970 by most of the clocks that this node hears, if they agree.
+    pub(in crate::node) fn majority_unix_ms(&self, now: Instant) -> Option<u64> {
+        let mut heard: Vec<i64> = self.heard(now).iter().map(|it| it.least).collect();
+        heard.sort_unstable();
+        let median = *heard.get(heard.len() / 2)?;
+        let agreeing = heard.iter().filter(|date| (*date - median).abs() <= SKEW_MAX).count();
+        (2 * agreeing > heard.len()).then(|| (now.as_nanos() / 1000).saturating_add_signed(median) / 1000)
+    }
+
+    /// The dates by all clocks that this node hears.
+    fn dates_of_heard(&self, now: Instant) -> Dates {
+        let heard = self.heard(now);
+        dates_of(&heard, heard.len())
+    }
+
+    /// The dates by the clocks of a group's voters.
+    fn dates_of_voters(&self, now: Instant, me: NodeId, voters: &[NodeId]) -> Dates {
+        let reading = |node: &NodeId| if *node == me { self.of_self() } else { self.of_peer(now, *node) };
+        dates_of(&Vec::from_iter(voters.iter().filter_map(reading)), voters.len())
+    }
+}
+
+impl Worker {
+    /// Tells the leaders the dates, so that they notice when the wall clocks are set.
+    pub(super) fn review_dates(&mut self, now: Instant) {
+        self.wall_clock.peers.retain(|_, (arrival, _)| now.saturating_since(*arrival) <= READING_TTL);
+        let heard = self.wall_clock.dates_of_heard(now);
+        for id in Vec::from_iter(self.groups().filter(|group| group.leads()).map(Group::id)) {
+            self.set_dates(now, id, heard);
+        }
+    }
+
+    /// Tells a leader the dates if it cannot wait for the next review.
+    #[inline]
+    pub(super) fn supply_dates(&mut self, now: Instant, id: GroupId) {
+        let may_log = self.mode.level.has(Feature::ClockOrigin) && self.wall_clock.own.is_some();
+        if self.group(id).is_some_and(|group| group.awaits_dates() || may_log && group.lacks_dates()) {
+            self.set_dates(now, id, self.wall_clock.dates_of_heard(now));
+            // A leader that still waits must look again soon.
+            self.timers.set(id, self.groups.get(&id).and_then(Group::poll_timeout));
+        }
+    }
+
+    fn set_dates(&mut self, now: Instant, id: GroupId, heard: Dates) {
+        let Some(group) = self.groups.get_mut(&id).filter(|group| group.store().is_some()) else { return };
+        if !self.mode.level.has(Feature::ClockOrigin) && !group.has_origin() {
+            return;
+        }
+        let voters = self.wall_clock.dates_of_voters(now, self.me, group.replicas());
+        mutate!(self.config, OtherClocksIgnored => let heard = voters);
+        // The other nodes must agree too, so that one wrong clock does not rule a group with a single voter.
+        let earliest = voters.earliest.min(heard.earliest);
+        let latest = voters.latest.zip(heard.latest).map(|(a, b)| a.max(b));
+        mutate!(self.config, OwnClockEndsOutage => let earliest = self.wall_clock.of_self().map(|own| own.least));
+        mutate!(self.config, OwnClockSetsOrigin => let latest = self.wall_clock.of_self().map(|own| own.most));
+        let (is_dirty, ignored) = group.set_dates(now, Dates { earliest, latest, ..voters });
+        if is_dirty {
+            self.dirty.insert(id);
+        }
+        if let Some(gap) = ignored {
+            warn!(self.log, "the wall clocks show an outage of over a year, which does not count towards expiry; check the clocks";
+                "group" => id.0, "days" => gap.as_secs() / 86_400);
+        }
     }
 }

@@ -54,7 +54,7 @@ fn a_restore_keeps_the_time_to_live_and_completes_although_keys_expire_meanwhile
     // This backup contains `key`, and `lease` with a time to live of 1 ms.
     let backup = include_bytes!("../../../../fuzz/seeds/backup/format-1-expiry");
     let target = &cluster();
-    run(target, "restore -", backup, 0);
+    run(target, "restore - --keep-expired", backup, 0);
     assert_eq!(ok(target, "list"), "key\n");
 }
 

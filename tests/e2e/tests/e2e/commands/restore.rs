@@ -1,4 +1,4 @@
-//! `restore --prefix` and `--drop-expired`.
+//! `restore --prefix` and expired keys.
 
 use std::fs;
 use std::io::Write as _;
@@ -178,7 +178,7 @@ fn a_prefix_restore_needs_only_the_right_to_write() {
 }
 
 #[test]
-fn restore_counts_expired_keys_and_drops_them_only_with_drop_expired() {
+fn restore_deducts_the_backups_age_unless_told_to_keep_expired_keys() {
     let source = &cluster();
     for line in ["put app/expired v --ttl 1h", "put app/live v --ttl 3h", "put app/plain v"] {
         ok(source, line);
@@ -186,8 +186,8 @@ fn restore_counts_expired_keys_and_drops_them_only_with_drop_expired() {
     let file = &redated(&backup(source), -2);
     let fields = ["restored", "expiring", "expired", "dropped"];
     for (flag, expected, phrase, hours) in [
-        ("", [3, 2, 1, 0], "1 key would have expired", 3.0),
-        ("--drop-expired", [2, 1, 1, 1], "dropped 1 key", 1.0),
+        ("--keep-expired", [3, 2, 1, 0], "1 key would have expired", 3.0),
+        ("", [2, 1, 1, 1], "dropped 1 key", 1.0),
     ] {
         let target = &cluster();
         for flags in [flag, &format!("--prefix app/ {flag}")] {
@@ -201,13 +201,21 @@ fn restore_counts_expired_keys_and_drops_them_only_with_drop_expired() {
     // Dropping an expired record from the backup must not delete a live key of the same name.
     restore(source, "--prefix app/ --overwrite --drop-expired", file, 0);
     assert_eq!(keys(source), 3);
-    assert!(
-        restore(source, "--prefix app/ --drop-expired", &redated(file, 4), 3).1.contains("age is unknown")
-    );
+
+    // A doubtful age needs the operator's choice, but only for keys with a time to live.
+    let future = &redated(file, 4);
+    let target = &cluster();
+    for flags in ["--tokens-above 1", "--prefix app/"] {
+        let said = restore(target, flags, future, 3).1;
+        assert!(said.contains("age is unknown") && said.contains("--keep-expired"), "{said}");
+    }
+    restore(target, "--prefix app/plain", future, 0);
+    restore(target, "--prefix app/ --keep-expired", future, 0);
+    assert_eq!(keys(target), 3);
 }
 
 #[test]
-fn resuming_with_drop_expired_removes_the_keys_that_the_first_run_revived() {
+fn resuming_removes_the_keys_that_the_first_run_revived() {
     let source = &cluster();
     let login = |n| format!("{{\"key\":\"app/{n:04}\",\"value\":\"{n:0982}\",\"ttl_ms\":3600000}}\n");
     run(source, "load -", (0..2048).map(login).collect::<String>(), 0);
@@ -217,7 +225,7 @@ fn resuming_with_drop_expired_removes_the_keys_that_the_first_run_revived() {
     fs::write(&copy, file).unwrap();
     restore_in_part(target, copy.path().to_str().unwrap(), (0..100).map(|n| format!("app/{n:04}")));
     assert!(restore(target, "--tokens-above 90000000000000000", file, 2).1.contains("lower --tokens-above"));
-    assert_eq!(counts(&restore(target, "--drop-expired", file, 0).0, ["restored", "dropped"]), [0, 2048]);
+    assert_eq!(counts(&restore(target, "", file, 0).0, ["restored", "dropped"]), [0, 2048]);
     assert_eq!(keys(target), 0);
 }
 

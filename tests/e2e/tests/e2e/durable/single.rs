@@ -1,10 +1,11 @@
 //! A cluster of one node.
 
-use std::fs;
+use std::time::Duration;
+use std::{fs, thread};
 
 use haystack_e2e::{Cluster, is_whole};
 
-use super::{FLAGS, assert_holds, load, node_id};
+use super::{FLAGS, assert_holds, load, node_id, storage};
 
 #[test]
 fn single_node_is_healthy_until_it_has_had_peers() {
@@ -38,4 +39,21 @@ fn single_node_keeps_its_data_and_health_under_a_new_name_and_address() {
     assert_holds(&new, &records);
     assert_eq!(node_id(&new, "renamed"), node_id(&old, "n1"));
     assert!(!new.log("renamed").contains("another name"));
+}
+
+#[test]
+fn keys_expire_while_a_single_node_is_down_or_waits_to_be_forked() {
+    let mut cluster = Cluster::durable(1, &["--partitions", "1"]);
+    cluster.order(&["put", "lasting", "v", "--ttl", "1h"]);
+    for is_forked in [false, true] {
+        cluster.order(&["put", "token", "v", "--ttl", "1s"]);
+        cluster.kill_all();
+        // The outage itself.
+        thread::sleep(Duration::from_millis(1500));
+        if is_forked {
+            storage(&["fork"], &[cluster.state_dir("n1")], 0);
+        }
+        cluster.start("n1");
+        assert_eq!(cluster.order(&["--timeout", "60", "list"]).trim(), "lasting", "forked: {is_forked}");
+    }
 }

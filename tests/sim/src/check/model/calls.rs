@@ -91,7 +91,11 @@ impl Model {
                     }
                 }
             }
-            Call::Recover { .. } | Call::Subscribe { .. } | Call::Tick { .. } | Call::TrimHistory => {}
+            Call::Recover { .. }
+            | Call::Subscribe { .. }
+            | Call::Tick { .. }
+            | Call::SetOrigin { .. }
+            | Call::TrimHistory => {}
         }
     }
 

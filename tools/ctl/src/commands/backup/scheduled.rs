@@ -231,7 +231,14 @@ impl Run<'_> {
         view.founded()?;
         let cluster =
             view.base.cluster.ok_or_else(|| Failure::new(Exit::Unreachable, "there is no cluster yet"))?;
-        self.uncopied(cluster).map_or_else(|| self.take(&view, cluster), Ok)
+        if let Some(earlier) = self.uncopied(cluster) {
+            return Ok(earlier);
+        }
+        let began = unix_ms();
+        let (path, mut summary) = self.take(&view, cluster)?;
+        // The file is dated by the cluster's clocks, but the schedule follows this host's.
+        summary.header.created_ms = summary.header.created_ms.min(unix_ms()).max(began);
+        Ok((path, summary))
     }
 
     /// An intact backup of this period, whose run has failed later. Taking another at each attempt would fill the disk.

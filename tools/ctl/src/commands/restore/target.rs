@@ -164,28 +164,15 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Checks the clocks, and returns the floor: the history ID that every partition's new history must exceed.
-    pub(super) fn choose_floor(&mut self, asked: &Restore, header: &Header) -> Result<HistoryId, Failure> {
-        let start = now();
+    /// Reads the wall clocks of all nodes.
+    pub(super) fn read_clocks(&mut self) -> Result<Clocks, Failure> {
+        let mut start = now();
         let mut statuses = Vec::new();
         self.wait(self.context.timeout, |target, view| {
+            start = now();
             Ok(target.ask_all(view).map(|all| statuses = all).err())
         })?;
-        let clocks = Clocks::new(&statuses, unix_ms(), now() - start);
-        if let Some(reason) = clocks.doubtful_age().filter(|_| asked.drop_expired) {
-            return Err(refused(&reason));
-        }
-        match (asked.tokens_above, clocks.slow_node(header.created_ms), clocks.local_skew()) {
-            (None, Some(slow), _) => {
-                return Err(refused(&format!(
-                    "{slow}, so fencing tokens and versions could repeat. Correct the wrong clock, or pass --tokens-above \
-                     with the highest token ever issued"
-                )));
-            }
-            (.., Some(skew)) => say(&format!("warning: {skew}. Fencing tokens follow the nodes' clocks")),
-            _ => {}
-        }
-        Ok(floor_above(header.history, asked.tokens_above.unwrap_or(0)))
+        Ok(Clocks::new(&statuses, unix_ms(), now() - start))
     }
 
     /// Blocks the cluster for other clients, or takes over its unfinished restore.
@@ -419,6 +406,21 @@ fn not_empty(evidence: &str) -> Failure {
 
 fn refused(reason: &str) -> Failure {
     Failure::new(Exit::Refused, reason)
+}
+
+/// Checks the clocks, and returns the floor: the history ID that every partition's new history must exceed.
+pub(super) fn choose_floor(clocks: &Clocks, asked: &Restore, header: &Header) -> Result<HistoryId, Failure> {
+    match (asked.tokens_above, clocks.slow_node(header.created_ms), clocks.local_skew()) {
+        (None, Some(slow), _) => {
+            return Err(refused(&format!(
+                "{slow}, so fencing tokens and versions could repeat. Correct the wrong clock, or pass --tokens-above \
+                 with the highest token ever issued"
+            )));
+        }
+        (.., Some(skew)) => say(&format!("warning: {skew}. Fencing tokens follow the nodes' clocks")),
+        _ => {}
+    }
+    Ok(floor_above(header.history, asked.tokens_above.unwrap_or(0)))
 }
 
 #[cfg(test)]

@@ -85,6 +85,7 @@ fn calls() -> Vec<(Call, &'static str)> {
         (subscribe, "14 0000 1fff 01 01 'k' 01 09".to_owned()),
         (Call::Tick { free: 32 }, "15 20".to_owned()),
         (Call::EndSession { session: SESSION, below: LogIndex(9) }, "16 05 40c8 09".to_owned()),
+        (Call::SetOrigin { origin: 1000, outage: 9 }, "40 43e8 09".to_owned()),
         (Call::TrimHistory, "17".to_owned()),
         (
             Call::Evict(vec![Victim { key: text("k"), version: VERSION, is_volatile: true }]),

@@ -91,7 +91,8 @@ impl Checkups {
         self.peers.remove(&node);
     }
 
-    pub(super) fn handle_probe(&mut self, cx: &Context<'_>, from: NodeId, probe: &Probe) {
+    pub(super) fn handle_probe(&mut self, cx: &mut Context<'_>, from: NodeId, probe: &Probe) {
+        cx.worker.wall_clock.handle_probe(cx.now, from, probe);
         self.health.handle_probe(cx.now, cx.worker.wall_clock.unix_ms(cx.now), from, probe);
     }
 

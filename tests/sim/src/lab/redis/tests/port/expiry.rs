@@ -1,6 +1,7 @@
-//! How late a key may expire (docs/concepts/consistency.md#expiry). The simulator's checker only rules out early expiry.
+//! How late a key may expire (docs/concepts/consistency.md#expiry).
 
 use super::*;
+use crate::scenario::wall_clocks::{DAY_MS, WallClocks};
 use crate::scenario::{MILLIS, SECONDS};
 
 const TTL: u64 = 14 * SECONDS;
@@ -14,6 +15,8 @@ const SLACK: u64 = 100 * MILLIS;
 #[track_caller]
 fn check_delay(event: impl FnOnce(&Store) -> u64) {
     let store = Settings { partitions: 1, is_durable: true, ..Settings::default() }.start();
+    store.with_cluster(|sim| sim.world.scenario.wall_clocks = Some(WallClocks::default()));
+    store.pass(SECONDS);
     store.lead("{a}", 0);
     let due = store.now() + TTL;
     let writes = "SET {a} 1 PX @; RPUSH old 1; PEXPIRE old @; RENAME old {b}";
@@ -30,14 +33,12 @@ fn check_delay(event: impl FnOnce(&Store) -> u64) {
 #[test]
 fn a_step_of_the_wall_clocks_does_not_move_an_expiry() {
     check_delay(|store| {
-        for days in [20_000, 20_001, 19_999] {
+        for error in [DAY_MS, -DAY_MS] {
+            let wrong = Vec::from_iter((0..3).map(|at| (at, vec![error])));
             store.with_cluster(|sim| {
-                let now = sim.world.now();
-                for host in &mut sim.world.hosts[..3] {
-                    let local = host.clock.at(now);
-                    host.daemon_mut().unwrap().node.note_wall_clock(local, days * 86_400_000);
-                }
+                sim.world.scenario.wall_clocks = Some(WallClocks { wrong, ..WallClocks::default() })
             });
+            store.pass(SECONDS);
             check(&mut store.raw(1), "SET other 1 EX 900; EXISTS {a} {b}", ":2");
         }
         0
@@ -54,20 +55,18 @@ fn a_failover_delays_an_expiry_by_at_most_a_heartbeat() {
 }
 
 #[test]
-fn a_split_delays_an_expiry_by_at_most_five_seconds_and_its_own_duration() {
+fn a_split_delays_an_expiry_by_at_most_a_tenth_of_a_second() {
     check_delay(|store| {
-        let start = store.now();
         store.split(1);
-        5 * SECONDS + store.now() - start
+        100 * MILLIS
     });
 }
 
 #[test]
-fn a_restart_delays_an_expiry_by_at_most_five_seconds_and_the_outage() {
+fn a_restart_delays_an_expiry_by_at_most_a_tenth_of_a_second() {
     check_delay(|store| {
-        let start = store.now();
         store.restart_all();
-        5 * SECONDS + store.now() - start
+        100 * MILLIS
     });
 }
 
