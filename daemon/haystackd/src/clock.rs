@@ -32,7 +32,9 @@ impl Clock {
     pub(crate) fn read_wall_clock(&self) -> (Instant, u64) {
         let mut attempts = 1;
         loop {
-            let (before, unix_ms, after) = (self.now(), unix_millis(), self.now());
+            let before = self.now();
+            let unix_ms = unix_millis();
+            let after = self.now();
             if after - before <= READING_TIME_MAX || attempts == READING_ATTEMPTS_MAX {
                 return (after, unix_ms);
             }

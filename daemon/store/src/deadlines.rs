@@ -15,49 +15,17 @@
 //!    so a later leader cannot revive the key.
 //! 4. While a partition has deadlines, locks or watches, its leader appends a `Tick` every 5 s.
 //! 5. A replica that starts from a split, a snapshot or its disk cannot tell the age of the last stamp. The partition
-//!    therefore also stores its [`Origin`], from which a new leader measures that age by a majority's wall clocks. The
+//!    therefore also stores its [origin](crate::origin), from which a new leader measures that age by a majority's wall clocks. The
 //!    rules are in `daemon/core/src/group/clock/origin.rs`.
 //!
 //! An expired key is invisible at once, and later ticks free it at a limited pace. Each write of a deadline also frees
 //! two expired keys, so freeing always keeps up with writing.
 
-use haystack_wire::codec::{COUNTER_LIMIT, Reader, put_varint};
 use haystack_wire::message::data::{Date, Expiry};
 
-use crate::restore::RestoreError;
 use crate::rows::Rows;
 use crate::tables::{Table, leading_number};
 use crate::tree::{Key, Lookup};
-
-/// How the partition's clock relates to dates.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Origin {
-    /// The latest date at which the clock may have read zero, in microseconds since 1970, or 0 if that is unknown.
-    pub(super) date: u64,
-    /// The part of the clock that was added for outages. It never exceeds the clock.
-    pub(super) outages: u64,
-}
-
-impl Origin {
-    /// Whether the state needs feature level 9.
-    pub(super) const fn is_used(self) -> bool {
-        self.date != 0 || self.outages != 0
-    }
-
-    /// Appends nothing if the origin is unused, so that the state has the bytes and the digest of earlier releases.
-    pub(super) fn encode(self, out: &mut Vec<u8>) {
-        if self.is_used() {
-            put_varint(out, self.date);
-            put_varint(out, self.outages);
-        }
-    }
-
-    pub(super) fn decode(reader: &mut Reader<'_>, clock: u64) -> Result<Self, RestoreError> {
-        let origin = Self { date: reader.varint("origin")?, outages: reader.varint("outages")? };
-        let is_valid = origin.is_used() && origin.date <= COUNTER_LIMIT && origin.outages <= clock;
-        is_valid.then_some(origin).ok_or(RestoreError::Malformed("invalid origin"))
-    }
-}
 
 impl Rows {
     /// Converts a time on the partition's clock to the *watch clock*, which leaves out the outages. No watcher can read

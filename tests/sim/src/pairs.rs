@@ -104,10 +104,10 @@ mod tests {
         let mut pairs = Pairs::default();
         pairs.add(&[Feature::Locks].into());
         pairs.add(&[Feature::Eviction].into());
-        assert!(pairs.to_string().contains("locks+eviction"));
+        assert!(pairs.to_string().contains(" locks+eviction"));
         pairs.add(&[Feature::Locks, Feature::Eviction].into());
         let report = pairs.to_string();
-        assert!(!report.contains("locks+eviction") && !report.contains("founding+locks"), "{report}");
+        assert!(!report.contains(" locks+eviction") && !report.contains("founding+locks"), "{report}");
         assert!(report.contains("\n1 of "), "{report}");
     }
 }

@@ -125,9 +125,11 @@ fn run_once(seed: u64, options: &Options) -> Report {
     let mut searches = SearchCounts::default();
     let safety_only = options.safety_only || sim.world.scenario.memory_limit.is_some();
     let violation = guard(Subject::Seed(seed, options.replay(seed)), || {
-        let course = run_phases(&mut sim, until).and_then(|()| {
-            if options.until.is_some() || safety_only { Ok(()) } else { run_outages(&mut sim) }
-        });
+        let mut course = run_phases(&mut sim, until);
+        // A cluster that is short of memory need not recover, and outages begin with a healed one.
+        if course.is_ok() && options.until.is_none() && sim.world.scenario.memory_limit.is_none() {
+            course = run_outages(&mut sim);
+        }
         // Prefer reporting a wrong answer over the liveness violation that it may have caused.
         if course.as_ref().err().is_none_or(|violation| violation.property == Property::Live) {
             check_operations(&sim.world)?;

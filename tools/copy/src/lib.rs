@@ -32,6 +32,7 @@ pub mod migrate;
 mod rdb;
 pub mod restore;
 mod walk;
+mod wall_clocks;
 mod writer;
 
 pub use collections::reader;

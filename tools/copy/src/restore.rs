@@ -1,6 +1,5 @@
 //! Writes a backup's records: [`write_all`] to a cluster that is reserved for it, [`restore_prefix`] to one that serves.
 
-mod clocks;
 mod conflicts;
 mod feed;
 mod merge;
@@ -10,7 +9,7 @@ mod selection;
 mod suffix;
 
 pub use crate::load::loader::FLIGHTS;
-pub use clocks::Clocks;
+pub use crate::wall_clocks::Clocks;
 pub use feed::write_all;
 pub use prefix::{Existing, RestorePrefixJson, restore_prefix, with_wait_advice};
 pub use selection::{Expiries, ExpiryJson, Selection};

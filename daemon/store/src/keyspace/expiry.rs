@@ -5,7 +5,8 @@ use haystack_instrument::mutation::mutate;
 use haystack_wire::message::data::{Expiry, Feed, KEYS_MAX};
 
 use super::Keyspace;
-use crate::deadlines::{Origin, set_expiry};
+use crate::deadlines::set_expiry;
+use crate::origin::Origin;
 use crate::tables::{Table, leading_number};
 use crate::tree::{COPIED_MAX, Key};
 use crate::watches::Happened;

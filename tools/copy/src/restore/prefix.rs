@@ -10,7 +10,6 @@ use haystack_wire::internal::claimed_queue;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::clocks::Clocks;
 use super::conflicts::{ConflictJson, Conflicts};
 use super::merge::{Merge, Tally};
 use super::selection::{ExpiryJson, Selection};
@@ -21,6 +20,7 @@ use crate::context::{Context, confirm, say};
 use crate::failure::{ErrorJson, Exit, Failure};
 use crate::output::{self, count, quoted, quoted_key};
 use crate::signals::stop_after_cleanup;
+use crate::wall_clocks::Clocks;
 use crate::writer::claims::{JOBS_RETURN, holds_claims};
 
 /// The output of [`restore_prefix`].

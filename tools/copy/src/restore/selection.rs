@@ -9,7 +9,6 @@ use haystack_wire::internal::{claimed_queue, is_listed};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::clocks::Clocks;
 use crate::archive::{Header, Item, Reader, Summary};
 use crate::backup::source::{Source, unusable};
 use crate::clock::{now, unix_ms};
@@ -18,6 +17,7 @@ use crate::failure::{Exit, Failure};
 use crate::lines::Record;
 use crate::output::{count, will_expire};
 use crate::units::about_time;
+use crate::wall_clocks::Clocks;
 
 /// Records are sorted by key in chunks of this size, which interleaves the pages of about 64 partitions so that they
 /// are written in parallel. In file order, a whole page would go to one partition while the others are idle.

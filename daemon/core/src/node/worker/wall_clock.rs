@@ -98,7 +98,8 @@ impl WallClock {
     pub(in crate::node) fn handle_probe(&mut self, now: Instant, from: NodeId, probe: &Probe) {
         let (Some(unix_ms), Some(echo)) = (probe.unix_ms, probe.echo) else { return };
         let held = Duration::from_micros(echo.held_us);
-        let (from_us, until_us) = (echo.sent_us.saturating_add(echo.held_us), now.as_nanos() / 1000);
+        let from_us = echo.sent_us.saturating_add(echo.held_us);
+        let until_us = now.as_nanos() / 1000;
         // An old echo bounds the clock only loosely, and one from the future is that of an earlier process.
         if held > READING_TTL || echo.sent_us > until_us {
             return;

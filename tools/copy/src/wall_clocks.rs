@@ -73,7 +73,7 @@ impl Clocks {
     }
 
     /// Returns the reason if the clocks make the age of a backup with this date unreliable.
-    pub(super) fn doubtful_age(&self, created_ms: u64) -> Option<String> {
+    pub(crate) fn doubtful_age(&self, created_ms: u64) -> Option<String> {
         let skew = match self.correction_ms {
             Some(correction) => self
                 .excess(correction.unsigned_abs())
