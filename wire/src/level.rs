@@ -42,6 +42,8 @@ levels! {
         SparedLocks,
         /// `Call::SetOrigin`, and the snapshots of partitions that have applied it.
         ClockOrigin,
+        /// Turns on scopes, and envelopes around the `Stage` calls of their commits.
+        Scopes,
     }
 }
 

@@ -104,6 +104,7 @@ pub mod plan;
 pub mod recency;
 pub mod roles;
 pub mod rows;
+pub mod scope;
 pub mod shared;
 pub mod snapshot;
 pub mod splitting;

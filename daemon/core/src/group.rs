@@ -11,7 +11,6 @@ mod context;
 mod emptying;
 mod evictor;
 mod fetches;
-mod flush_gate;
 mod guards;
 mod image;
 mod inputs;

@@ -399,6 +399,7 @@ impl RedisPort {
     pub(crate) fn update(&mut self, now: Instant, node: &mut Node) {
         if node.level() != self.level {
             self.level = node.level();
+            self.pool.set_level(self.level.unwrap_or_default());
             node.set_executor(self.may_execute());
             self.threads.broadcast(&Order::Level(self.level));
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod audience;
 pub(crate) mod backend;
+mod bulk_wait;
 pub(crate) mod census;
 mod chain;
 mod claim_pages;

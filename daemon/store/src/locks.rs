@@ -4,13 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_instrument::mutation::mutated;
+use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::{LogIndex, Version};
+use haystack_wire::message::caches::Scope;
 use haystack_wire::message::data::{Call, KEYS_MAX, TransactionId, Update, Wanted};
 use haystack_wire::message::large::LARGE_SEQ;
+use haystack_wire::message::scope::covers;
 
 use crate::large::LargeCommits;
 use crate::layout::{LockRow, holder, is_large, reserved};
 use crate::rows::Rows;
+use crate::scopes;
 use crate::tables::{Table, leading_number};
 
 /// Maximum bytes of unchanged keys that one call unlocks for an overdue transaction. Later calls unlock the rest.
@@ -34,6 +38,14 @@ impl Locks<'_> {
     /// Whether the key has a lock that was taken below the log index `end`.
     pub fn is_locked_before(self, key: &[u8], end: LogIndex) -> bool {
         self.0.row(Table::Locks, key).is_some_and(|row| row.version.index < end)
+    }
+
+    /// A locked key in these scopes, or among the claims on their keys.
+    pub fn first_in(self, scopes: &[Scope]) -> Option<Bytes> {
+        let locks = self.0.table(Table::Locks);
+        let of_claims = || locks.range(CLAIMS_PREFIX.as_bytes(), None).find(|row| covers(scopes, &row.key));
+        let first = scopes.iter().find_map(|scope| scopes::walk(locks, scope, &[]).next());
+        first.or_else(of_claims).map(|row| row.share_key())
     }
 
     /// The transactions whose lock timeout has passed at `time`, with their locked keys. The home of a large commit

@@ -194,6 +194,9 @@ features! {
     /// Redis clients log in, and some flush their keys, or the prefix of the native locks.
     Flushes = "flushes", 50 %, needs [Redis],
         sets "resp_users", shown by "operations/keys_flushed redis/keys_found_flushed";
+    /// Scripts and transactions list keys that other clients add.
+    Listings = "listings", 50 %, needs [Redis],
+        sets "", shown by "redis/listings_isolated";
     /// Ordinary commands go to the bulk lane, and may wait for memory.
     BulkLane = "bulk_lane", 50 %, needs [Redis],
         sets "memory_ceiling", shown by "redis/bulk_units";

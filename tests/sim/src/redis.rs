@@ -8,8 +8,8 @@
 //! half of the seeds, a gateway has two or four threads. The messages between them are delayed, and one thread may stall.
 //!
 //! Each seed runs a random subset of the workloads. They check the documented guarantees for replies, errors, transactions,
-//! queues, consumer groups, pub/sub and SCAN, and compare collections with a plain model. Models of client libraries resend
-//! in each known way, and must neither apply a write twice nor take a failure for a commit.
+//! queues, consumer groups, pub/sub, SCAN and listings in scripts, and compare collections with a plain model. Models of
+//! client libraries resend in each known way, and must neither apply a write twice nor take a failure for a commit.
 //!
 //! A client with tracking must lose an overwritten value, or its connection, within 6.5 s of its gateway's running time.
 //! That allows for 3 s of silence, after a last answer that was itself delayed for up to 3 s.
@@ -29,6 +29,7 @@ mod histories;
 mod interpreters;
 mod ledger;
 pub(crate) mod libraries;
+mod listings;
 mod lock_flushes;
 mod messages;
 mod models;

@@ -129,7 +129,14 @@ impl Answered<'_> {
             (Some(Data::Large(_)), outcome) => return self.on_large_decision(now, outcome),
             (Some(Data::Transaction(_)), outcome) => return self.on_home(outcome),
             (
-                Some(Data::Query(_) | Data::Turn(_) | Data::Release(_) | Data::Part(_) | Data::Track(_)),
+                Some(
+                    Data::Query(_)
+                    | Data::Turn(_)
+                    | Data::Release(_)
+                    | Data::Part(_)
+                    | Data::Track(_)
+                    | Data::Scope(_),
+                ),
                 Outcome::Response(response),
             ) => Some(data::Answer::Response(take_response(response))),
             (Some(Data::Backup(_)), Outcome::Backup(reply)) => {

@@ -100,7 +100,8 @@ impl Request {
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
             Self::Turn(request) => request.keys().map(Bytes::len).sum(),
-            Self::Backup(_) | Self::Track(_) => 0,
+            Self::Backup(_) | Self::Track(_) | Self::Scope(_) => 0,
+            Self::Scoped(scoped) => scoped.commit.transaction.encoded_len(),
             Self::Large(commit) => commit.transaction.encoded_len(),
         }
     }
@@ -173,7 +174,8 @@ pub(super) fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
             _ => Ok(request.keys().try_for_each(|key| data::check_key(key, limits))?),
         },
         Request::Large(commit) => data::check_items(&commit.transaction, limits),
-        Request::Backup(_) | Request::Track(_) => Ok(()),
+        Request::Scoped(scoped) => data::check_items(&scoped.commit.transaction, limits),
+        Request::Backup(_) | Request::Track(_) | Request::Scope(_) => Ok(()),
     }
 }
 

@@ -212,7 +212,7 @@ impl Client {
             return self.submit_oversized(now, core::mem::take(transaction), false, deadline);
         }
         checked.map_err(Invalid::into_error)?;
-        let is_query = matches!(request, Request::Query(_) | Request::Track(_));
+        let is_query = matches!(request, Request::Query(_) | Request::Track(_) | Request::Scope(_));
         self.retries.has_watched |=
             matches!(request, Request::Query(Query::Watch { .. } | Query::Wait { .. }) | Request::Track(_));
         let data = Data::new(request, self.oversized.part_size, deadline.saturating_since(now))?;

@@ -19,7 +19,9 @@ mod watcher;
 pub use backup::{Backup, BackupError, BackupOutput};
 pub use lease::{LEASE_TTL_MIN, Lease, LeaseState};
 pub use lister::Lister;
-pub use request::{Absences, Answer, Completion, Invalid, LargeCommit, Request, Riders, Substitute, check};
+pub use request::{
+    Absences, Answer, Completion, Invalid, LargeCommit, Request, Riders, ScopedCommit, Substitute, check,
+};
 pub(crate) use request::{EXECUTE_OVERHEAD, check_items, check_key};
 pub use task::{Tag, TaskError};
 pub use token::{InvalidToken, ResumeToken};

@@ -14,6 +14,9 @@
 //! an ordinary lock waits in the leader's queue, so later writers cannot starve it. When two large commits meet, the one
 //! with the higher ID aborts and starts again, unless it has no locks yet. Waiting therefore cannot deadlock. A commit
 //! times out once its attempts have got no further for 10 minutes.
+//!
+//! The commit of a turn on scopes checks that turn once all parts are staged. It neither waits for a lock nor starts
+//! again, since its caller must then take the turn anew.
 
 mod parts;
 
@@ -24,13 +27,15 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex, SessionId, Version};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{TransactionId, UNCOMMITTED, Verdict};
+use haystack_wire::message::data::{Response, TransactionId, UNCOMMITTED, Verdict};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::large::{LargeCall, LargeReply, OPEN_PATIENCE_MS, Share};
+use haystack_wire::message::scope::ScopeRequest;
+use haystack_wire::message::turn::{CommitOptions, Envelope};
 use haystack_wire::slot::slot_of;
 
 use crate::calls::{single, span};
-use crate::data::{Answer, LargeCommit};
+use crate::data::{Answer, LargeCommit, ScopedCommit};
 use crate::error::{Error, Usage};
 use crate::key::Key;
 use crate::step::{Backoff, Step};
@@ -44,6 +49,8 @@ pub(super) const RENEWAL_PERIOD: Duration = Duration::from_millis(OPEN_PATIENCE_
 const STAGE_TIME: Duration = Duration::from_millis(200);
 /// The pause before a commit that has given way to another one starts again.
 pub(super) const RESTART_PAUSE: Duration = Duration::from_millis(10);
+/// The most checks of a turn in flight.
+const CHECKS_WINDOW: usize = 64;
 /// A commit that keeps giving way times out once it has got no further for this long.
 const REPETITION_TIME_MAX: Duration = Duration::from_secs(600);
 
@@ -53,6 +60,9 @@ pub(super) struct Run {
     home_key: Bytes,
     limit: PartSize,
     is_draining: bool,
+    /// The turn on scopes that the commit uses, and the unsent checks of that turn.
+    turn: Option<u64>,
+    checks: Vec<ScopeRequest>,
     pub(super) bytes: usize,
     /// How long the commit may go without progress.
     pub(super) patience: Duration,
@@ -71,7 +81,7 @@ struct Attempt {
     shares: Vec<Staging>,
     /// The position of the share that is being staged.
     current: usize,
-    /// The `Open` or the `Stage` calls in flight.
+    /// The `Open`, the `Stage` calls or the checks in flight.
     steps: Vec<Key>,
     /// The number of answered `Stage` calls.
     staged: usize,
@@ -140,8 +150,29 @@ impl Run {
             Error::Invalid(rule.to_owned())
         })?;
         let bytes = parts.iter().map(|planned| planned.size.bytes).sum();
-        let (furthest, advanced_at, attempt) = Default::default();
-        Ok(Self { parts, home_key, limit, is_draining, bytes, patience, furthest, advanced_at, attempt })
+        let (turn, checks, furthest, advanced_at, attempt) = Default::default();
+        Ok(Self {
+            parts,
+            home_key,
+            limit,
+            is_draining,
+            turn,
+            checks,
+            bytes,
+            patience,
+            furthest,
+            advanced_at,
+            attempt,
+        })
+    }
+
+    pub(super) fn in_turn(scoped: ScopedCommit, limit: PartSize, patience: Duration) -> Result<Self, Error> {
+        let ScopedCommit { commit, turn, checks } = scoped;
+        Ok(Self { turn: Some(turn), checks, ..Self::new(commit, limit, patience)? })
+    }
+
+    pub(super) const fn may_restart(&self) -> bool {
+        self.turn.is_none()
     }
 
     /// Whether a `Stage` that was just answered counts as progress. Repeating earlier attempts does so only for a while.
@@ -218,12 +249,35 @@ impl Run {
             staging.parts.pop_front();
         }
         let call = LargeCall::Stage { id, growth: staging.growth, is_draining: self.is_draining, parts };
-        Some(LargeStep {
-            parent: Some(key),
-            share: Some(*current),
-            slots: staging.share.slots,
-            command: call.to_command(),
-        })
+        let mut command = call.to_command();
+        if self.turn.is_some() {
+            command = Envelope::wrap(CommitOptions { turn: self.turn, ..CommitOptions::default() }, &command);
+        }
+        Some(LargeStep { parent: Some(key), share: Some(*current), slots: staging.share.slots, command })
+    }
+
+    /// Whether all parts are staged, and the turn is still to be confirmed.
+    pub(super) const fn is_checking(&self) -> bool {
+        let Attempt { id, shares, current, is_deciding, .. } = &self.attempt;
+        id.is_some() && *current == shares.len() && !*is_deciding
+    }
+
+    /// The next check of the turn, once all keys are locked. The commit takes effect at an instant between the last lock and
+    /// the first check, at which neither its keys nor its scopes can have changed.
+    pub(super) fn next_check(&mut self, key: Key) -> Option<LargeStep> {
+        let may_check = self.is_checking() && self.attempt.steps.len() < CHECKS_WINDOW;
+        let check = self.checks.pop_if(|_| may_check)?;
+        Some(LargeStep { parent: Some(key), share: None, slots: check.slots, command: check.to_command() })
+    }
+
+    /// Handles the answer to the check `key`.
+    pub(super) fn on_checked(&mut self, key: Key, response: &Response) -> Progress {
+        if !matches!(response, Response::Observed { .. }) {
+            return Progress::Commit(conflict());
+        }
+        self.attempt.steps.retain(|step| *step != key);
+        self.attempt.is_deciding = self.attempt.steps.is_empty() && self.checks.is_empty();
+        Progress::Advanced
     }
 
     /// The `Open` that begins an attempt, or a `Renew` if one is due.
@@ -287,11 +341,9 @@ impl Run {
                 own.below = own.below.max(staged.below);
                 attempt.staged += 1;
             }
-            // A condition has failed before any decision was sent, so nothing has changed.
-            (LargeReply::Conflict, Some(_)) => {
-                let verdict = Verdict::Otherwise(Vec::new());
-                return Progress::Commit(Step::DataAnswer(Answer::Executed { at: UNCOMMITTED, verdict }));
-            }
+            (LargeReply::Conflict, Some(_)) => return Progress::Commit(conflict()),
+            // The holder of the lock may be waiting for the turn.
+            (LargeReply::Locked(_), Some(_)) if self.turn.is_some() => return Progress::Commit(conflict()),
             // A commit with locks waits only for commits with higher IDs, so no cycle can form.
             (LargeReply::Locked(Some(holder)), Some(_))
                 if attempt.staged > 0 && Some(*holder) < attempt.id =>
@@ -307,7 +359,7 @@ impl Run {
             attempt.current += 1;
         }
         // The decision is sent only once every part is in its partition's log, so the servers can apply it alone.
-        attempt.is_deciding = attempt.current == attempt.shares.len();
+        attempt.is_deciding = attempt.current == attempt.shares.len() && self.checks.is_empty();
         Progress::Advanced
     }
 
@@ -334,6 +386,11 @@ impl Run {
 
 fn join(a: SlotRange, b: SlotRange) -> SlotRange {
     span([a.first, a.last, b.first, b.last].into_iter()).unwrap_or(a)
+}
+
+/// Ends a commit that can never be decided, and so has changed nothing.
+pub(super) const fn conflict() -> Step {
+    Step::DataAnswer(Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Otherwise(Vec::new()) })
 }
 
 pub(super) const fn committed(at: Version) -> Answer {

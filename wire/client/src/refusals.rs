@@ -79,7 +79,7 @@ pub(super) fn on_refused(
         }
         Refusal::Overloaded => match (op.work.data(), op.state) {
             // The leader keeps the request's place in the queue, and a pause would leave the keys unused.
-            (Some(Data::Turn(TurnRequest::Take { .. })), State::Sent(since))
+            (Some(Data::Turn(TurnRequest::Take { .. }) | Data::Scope(_)), State::Sent(since))
                 if now - since >= QUEUED_TAKE_MIN =>
             {
                 Step::Reroute

@@ -330,6 +330,7 @@ fn encode_data(op: &mut Op) -> Option<Bytes> {
         Data::Turn(request) | Data::Release(request) => encode_whole(request),
         Data::Backup(request) => encode_whole(&**request),
         Data::Track(request) => encode_whole(&**request),
+        Data::Scope(request) => request.to_command(),
         Data::Part(part) => Envelope::encode_guarded(part.guard.as_ref(), part.options, &part.call),
     })
 }

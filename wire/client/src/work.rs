@@ -9,6 +9,7 @@ use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::data::{Call, Change, Query, WATCH_WAIT_MAX_MS};
 use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::scope::ScopeRequest;
 use haystack_wire::message::shared;
 use haystack_wire::message::splitting::SplitSetting;
 use haystack_wire::message::tracking::TrackRequest;
@@ -179,6 +180,7 @@ pub(super) enum Data {
     Release(TurnRequest),
     Backup(Box<BackupRequest>),
     Track(Box<TrackRequest>),
+    Scope(Box<ScopeRequest>),
     /// A `Prepare` or `Finish` that the client sends for a transaction.
     Part(Part),
     /// A `Resolve` that the client sends to unlock the keys of a transaction that ended with an unknown outcome.
@@ -215,6 +217,8 @@ impl Data {
                 Self::Forward(Forward { key, payload, ..Forward::default() })
             }
             Request::Large(commit) => Self::Large(Box::new(Run::new(*commit, part_size, patience)?)),
+            Request::Scoped(scoped) => Self::Large(Box::new(Run::in_turn(*scoped, part_size, patience)?)),
+            Request::Scope(request) => Self::Scope(request),
             Request::Turn(request) => Self::Turn(request),
             Request::Resolve(ticket) => Self::Resolve(ticket),
             Request::Backup(request) => Self::Backup(request),
@@ -245,6 +249,7 @@ impl Data {
             Self::Turn(request) | Self::Release(request) => span(request.keys().map(|key| slot_of(key))),
             Self::Backup(request) => Some(request.slots),
             Self::Track(request) => Some(request.slots),
+            Self::Scope(request) => Some(request.slots),
             Self::Part(part) => Some(part.slots),
             Self::Large(run) => Some(single(slot_of(run.home_key()))),
             Self::LargeStep(step) => Some(step.slots),
@@ -266,7 +271,10 @@ impl Data {
     /// measures the cluster's speed.
     pub(super) fn is_prompt(&self) -> bool {
         self.wait().is_none()
-            && !matches!(self, Self::Turn(TurnRequest::Take { .. }) | Self::Forward(_) | Self::LargeStep(_))
+            && !matches!(
+                self,
+                Self::Turn(TurnRequest::Take { .. }) | Self::Scope(_) | Self::Forward(_) | Self::LargeStep(_)
+            )
     }
 
     const fn is_idempotent(&self) -> bool {
@@ -280,6 +288,7 @@ impl Data {
             | Self::Fence(..)
             | Self::Release(_)
             | Self::Track(_)
+            | Self::Scope(_)
             | Self::Backup(_) => true,
         }
     }
@@ -288,7 +297,12 @@ impl Data {
     pub(super) const fn holds_locks(&self) -> bool {
         match self {
             Self::Transaction(coordinator) => coordinator.participants.is_some(),
-            Self::Part(_) | Self::Fence(..) | Self::Release(_) | Self::Turn(_) | Self::Large(_) => true,
+            Self::Part(_)
+            | Self::Fence(..)
+            | Self::Release(_)
+            | Self::Turn(_)
+            | Self::Scope(_)
+            | Self::Large(_) => true,
             Self::Forward(_)
             | Self::Resolve(_)
             | Self::Query(_)
@@ -329,6 +343,7 @@ impl Data {
             | Self::Release(_)
             | Self::Fence(..)
             | Self::Track(_)
+            | Self::Scope(_)
             | Self::Backup(_)
             | Self::LargeStep(_) => 0,
             Self::Large(run) => run.bytes,

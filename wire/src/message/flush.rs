@@ -43,9 +43,14 @@ impl Flush {
 
     /// Whether the flush deletes a stored key, unless it spares that as a lock.
     pub fn covers(&self, key: &[u8]) -> bool {
-        let key = claimed_queue(key).unwrap_or(key);
-        self.scopes.iter().any(|scope| is_in_scope(scope, key))
+        covers(&self.scopes, key)
     }
+}
+
+/// Whether a stored key lies in one of the scopes, or holds the claims on a key that does.
+pub fn covers(scopes: &[Scope], key: &[u8]) -> bool {
+    let key = claimed_queue(key).unwrap_or(key);
+    scopes.iter().any(|scope| is_in_scope(scope, key))
 }
 
 /// Whether Redis clients see a stored key in a scope.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::client::KEY_LIMIT;
 use super::data::{Call, KEYS_MAX, Wanted};
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
+use super::large::LargeCall;
 use super::rows::{SELECTIONS_MAX, Selection};
 use crate::codec::{Decode as _, Encode as _, Reader, encode_whole};
 use crate::ids::LogIndex;
@@ -134,7 +135,8 @@ impl Guard {
 /// - an optional `turn` of 8 bytes, and the flags `is_merged`, `is_immediate` and `is_draining`;
 /// - unless `unclaimed` is empty, the byte 29 and that filter as 8 bytes, in which each key sets two bits, whose
 ///   positions are the lowest and the highest six bits of the key's XXH3-64;
-/// - a `Prepare`, an `Execute` or an `ExecuteFor`.
+/// - a `Prepare`, an `Execute` or an `ExecuteFor`, or from feature level 9 on a `Stage`. That enters the
+///   [scopes](super::scope) of its `turn` without ending it, and is answered `Locked` instead of waiting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The options for admitting the call.
@@ -199,7 +201,7 @@ impl Envelope {
         Call::is_execute_for(command) || Self::open(command).is_some_and(|it| Call::is_execute_for(&it.call))
     }
 
-    /// Decodes the bytes of a command, if they are an envelope around a `Prepare` or an `Execute`.
+    /// Decodes the bytes of a command, if they are an envelope around a call that may have one.
     #[inline]
     pub fn open(command: &Bytes) -> Option<Self> {
         let [tag @ (Self::TAG | Guard::TAG), rest @ ..] = &command[..] else { return None };
@@ -216,7 +218,10 @@ impl Envelope {
         };
         let options = CommitOptions { turn, is_merged, is_immediate, is_draining, unclaimed };
         let call = command.slice_ref(call);
-        (Call::is_prepare(&call) || Call::is_execute(&call)).then_some(Self { options, call })
+        let is_valid = Call::is_prepare(&call)
+            || Call::is_execute(&call)
+            || turn.is_some() && LargeCall::is_stage(&call);
+        is_valid.then_some(Self { options, call })
     }
 }
 

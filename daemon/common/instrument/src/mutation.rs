@@ -488,6 +488,18 @@ mutations! {
         EvictsRewritten,
         /// A flush does not wait for the transactions that have locked its keys.
         FlushIgnoresLocks,
+        /// A write changes a key in a scope that a turn holds.
+        WriteIgnoresScope,
+        /// An addition does so.
+        AdditionIgnoresScope,
+        /// A large commit of another client does so.
+        StageIgnoresScope,
+        /// A leader grants a scope before the entries in its log are applied.
+        ScopeUndrained,
+        /// A leader confirms a turn on scopes that it does not have.
+        ScopeUnchecked,
+        /// A job lists keys outside the scopes of its turn.
+        ListingOutsideScope,
         /// A flush also hides keys that are written after it.
         FlushHidesLaterWrites,
         /// A repeated flush is applied again.

@@ -13,14 +13,15 @@ use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
 use haystack_wire::message::data::Kind;
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck, ReadVote};
 use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::roles::Suitability;
+use haystack_wire::message::scope::ScopeRequest;
 use haystack_wire::message::{PeerMessage, SnapshotId};
 use haystack_wire::sorted::SortedMap;
 use haystack_wire::time::earliest;
 
 use super::backups::Action;
 use super::context::Context;
+use super::large::large_call;
 use super::reads::Target;
 use super::reconfiguration::close;
 use super::replica::{Applying, Replica};
@@ -117,9 +118,12 @@ impl Group {
                 if KeyRequest::matches(query) {
                     return self.requests.on_key_request(cx, reply_to, id, query, self.large.is_active(now));
                 }
+                if ScopeRequest::matches(query) {
+                    return self.requests.on_scope_request(cx, reply_to, id, query);
+                }
                 self.requests.on_query(cx, reply_to, id, query)
             }
-            RequestBody::Command(command) if LargeCall::matches(command) => {
+            RequestBody::Command(command) if large_call(command).is_some() => {
                 self.large.on_call(cx, &mut self.requests, reply_to, id, command)
             }
             RequestBody::Command(command) => {
@@ -343,7 +347,7 @@ impl Group {
             |replica| {
                 self.splitter.may_stop(now, replica)
                     && self.large.allows_split(replica)
-                    && !self.splitter.awaits_flush(replica, self.requests.flush_gate.is_closed(now))
+                    && !self.splitter.awaits_flush(replica, self.requests.has_flush())
             },
             (&self.transfer, &self.pacer),
             sink,

@@ -13,6 +13,7 @@ use haystack_wire::message::backup::{BackupRequest, Step};
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::TransactionId;
 use haystack_wire::message::large::{FIRST_PLAIN_PART, LargeCall, LargeReply, OPEN_PATIENCE_MS, Share};
+use haystack_wire::message::turn::Envelope;
 
 use super::context::Context;
 use super::replica::Replica;
@@ -125,7 +126,7 @@ impl LargeCommits {
         command: &Bytes,
     ) -> Handled {
         self.active_until = cx.now + ACTIVE_TIME;
-        let call = LargeCall::of(command);
+        let call = large_call(command).as_ref().and_then(LargeCall::of);
         if let Some(LargeCall::Renew { id } | LargeCall::Decide { id, .. }) = &call
             && let Some(Homed::Open { renewed }) = self.homed.get_mut(id)
         {
@@ -294,6 +295,15 @@ impl LargeCommits {
             }
         }
     }
+}
+
+/// The bytes of a large call, if a command is one or has one in its envelope.
+#[inline]
+pub(super) fn large_call(command: &Bytes) -> Option<Bytes> {
+    if LargeCall::matches(command) {
+        return Some(command.clone());
+    }
+    Envelope::open(command).map(|envelope| envelope.call).filter(|call| LargeCall::matches(call))
 }
 
 fn send(cx: &mut Context<'_>, slot: Slot, call: &LargeCall) {

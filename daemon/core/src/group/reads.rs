@@ -61,6 +61,8 @@ pub(super) enum Target {
     WaitTimeout,
     /// Nothing: the `Take` of this turn waits elsewhere, and only needs the confirmation. This read gets no reply.
     Turn(u64),
+    /// Whether this turn has held its scopes ever since this log index.
+    Scopes(u64, LogIndex),
     /// The number of keys, once the locks taken below the index are released. The read's round sets the index.
     Count(SlotRange, LogIndex),
     /// Like [`Self::Count`], for each database. The group must own the slot.
@@ -91,7 +93,7 @@ impl Target {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Get(key) => key.len(),
-            Self::Leadership | Self::WaitTimeout | Self::Turn(_) => 0,
+            Self::Leadership | Self::WaitTimeout | Self::Turn(_) | Self::Scopes(..) => 0,
             Self::Count(..) | Self::Census(..) => COUNT_BYTES,
             Self::Items(keys) => key_bytes(keys),
             Self::Fetch(keys, selections) => key_bytes(keys) + selection_bytes(selections),

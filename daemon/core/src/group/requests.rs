@@ -1,6 +1,7 @@
 //! Client requests at a replica, from admission to reply.
 
 mod mutations;
+mod scopes;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,14 +15,13 @@ use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
 use haystack_wire::message::fetch::{Hold, KeyRequest};
-use haystack_wire::message::large::LargeCall;
+use haystack_wire::message::large::{LargeCall, LargeReply};
 use haystack_wire::message::tracking::TrackRequest;
 use haystack_wire::message::turn::{CommitOptions, Envelope, Guard};
 use haystack_wire::time::earliest;
 
 use super::blocked::Blocked;
 use super::context::Context;
-use super::flush_gate::FlushGate;
 use super::guards::Guards;
 use super::merged::writes_watched_key;
 use super::prefetch::prefetch_reads;
@@ -117,7 +117,6 @@ pub(super) struct Requests {
     turns: Option<Box<Turns>>,
     /// `None` once the entries that guards were checked against are applied.
     guards: Option<Box<Guards>>,
-    pub(super) flush_gate: FlushGate,
     pub(super) watchers: Watchers,
     /// `None` unless clients wait for collections.
     waits: Option<Box<Waits>>,
@@ -143,7 +142,6 @@ impl Requests {
             blocked,
             turns: None,
             guards: None,
-            flush_gate: FlushGate::default(),
             waits: None,
             trackers: None,
             watchers,
@@ -339,18 +337,11 @@ impl Requests {
             {
                 Err(Refusal::Forbidden)
             }
-            Ok(Admitted::Append(_))
-                if cx.replica.store().is_some_and(|store| self.flush_gate.stops(cx.now, store, command)) =>
-            {
-                Err(Refusal::Overloaded)
-            }
             Ok(Admitted::Append(_)) if Call::is_add(command) && self.meets_other_writers(cx, command) => {
                 Err(Refusal::Forbidden)
             }
-            Err(Refusal::Overloaded) if Call::is_flush(command) => {
-                self.flush_gate.close(cx.now, command, None);
-                Err(Refusal::Overloaded)
-            }
+            // Only a lock in its scopes makes admission refuse a flush in this way.
+            Err(Refusal::Overloaded) if Call::is_flush(command) => Ok(Admitted::Wait(Bytes::new())),
             verdict => verdict,
         };
         let guard = envelope.as_ref().and_then(|_| Guard::of(request));
@@ -358,6 +349,7 @@ impl Requests {
         if self.turns.as_ref().is_some_and(|turns| turns.has_places())
             || options.turn.is_some()
             || Call::is_prepare(command)
+            || Call::is_flush(command)
             || matches!(verdict, Ok(Admitted::Wait(_)))
         {
             let mut turns = self.turns.take().unwrap_or_default();
@@ -370,10 +362,12 @@ impl Requests {
     }
 
     /// Whether transactions or blocked pops are using the key of an addition. It would invalidate their reads, whereas its
-    /// command can share their commits. Safety does not depend on this.
+    /// command can share their commits. Safety depends on this only in a held scope, for which an addition cannot queue.
     fn meets_other_writers(&mut self, cx: &Context<'_>, addition: &[u8]) -> bool {
         Call::first_key(addition).is_some_and(|key| {
             self.turns.as_ref().is_some_and(|turns| turns.is_reserved(cx.now, key))
+                || self.turns.as_ref().is_some_and(|turns| turns.holds_scope_of(key))
+                    && !mutated!(cx.replica, AdditionIgnoresScope)
                 || self.waits.as_ref().is_some_and(|waits| waits.has_key(key))
                 || self.guards.get_or_insert_default().has_transaction_on(cx.replica, key)
         })
@@ -389,13 +383,17 @@ impl Requests {
     ) {
         let Submission { reply_to, id, request, command, options, .. } = submission;
         let writer = Writer::of(command);
+        let is_stage = LargeCall::is_stage(command);
         if let (Some(writer), Some(store)) = (&writer, cx.replica.store()) {
             let is_blocked = match verdict {
                 Ok(Admitted::Wait(_)) => true,
                 Ok(Admitted::Append(_)) => turns.blocks(store, writer, options.turn, reply_to.received),
                 Ok(Admitted::Answer(_)) | Err(_) => false,
             };
-            if turns.is_obsolete(writer) || is_blocked && options.is_immediate {
+            if is_blocked && is_stage && options.turn.is_some() {
+                // Its turn holds scopes in later partitions too, so waiting could deadlock.
+                verdict = Ok(Admitted::Answer(LargeReply::Locked(None).into()));
+            } else if turns.is_obsolete(writer) || is_blocked && options.is_immediate {
                 // The client would repeat an `Execute` after `Overloaded`, and so wait after all.
                 let is_final = options.is_immediate && Call::is_execute(command);
                 verdict = Err(if is_final { Refusal::Forbidden } else { Refusal::Overloaded });
@@ -411,8 +409,8 @@ impl Requests {
             turns.handle_finish(cx, id, !updates.is_empty());
         }
         let result = self.submit(cx, submission, verdict);
-        // The client retries after `Overloaded`, and then still needs its turn.
-        if let Some(turn) = options.turn.filter(|_| result != Err(Refusal::Overloaded)) {
+        // The client retries after `Overloaded`, and then still needs its turn. So does a large commit until its check.
+        if let Some(turn) = options.turn.filter(|_| result != Err(Refusal::Overloaded) && !is_stage) {
             turns.end_turn(cx, turn);
         }
         if let Some(writer) = writer {
@@ -468,8 +466,6 @@ impl Requests {
             let pending = self.pending_subscriptions(cx.replica.broadcast.applied());
             self.subscribes.drain(..self.subscribes.len() - pending);
             self.subscribes.push_back(index);
-        } else if Call::is_flush(command) {
-            self.flush_gate.close(cx.now, command, Some(index));
         }
         let CommitOptions { is_merged, is_immediate, is_draining, .. } = options;
         // The log lacks the guard, so only the client can submit the call again if its entry meets a lock.
@@ -587,7 +583,6 @@ impl Requests {
             let command = Envelope::wrap(options, unstamp(body).map_or(body, |(_, command)| command));
             return resubmit(cx, reply_to, id, command);
         }
-        self.flush_gate.handle_applied(cx.now, index);
         cx.reply(reply_to, id, outcome);
     }
 
@@ -678,6 +673,7 @@ impl Requests {
             }
             match read.target {
                 Target::Turn(turn) => self.turns.iter_mut().for_each(|turns| turns.confirm(turn)),
+                Target::Scopes(turn, since) => self.answer_check(cx, &read, turn, since),
                 _ => self.blocked.serve_read(cx, read, time),
             }
         }

@@ -9,6 +9,7 @@ use haystack_wire::message::data::{Call, Kind};
 use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::forward::ForwardRequest;
+use haystack_wire::message::scope::ScopeRequest;
 use haystack_wire::message::turn::Envelope;
 
 /// Whether a client with these rights may make the request.
@@ -22,6 +23,8 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
             // Only a gateway checks its user's rights to flush, and records the flush in the audit trail.
             Kind::Call if Call::is_flush(bytes) => false,
             Kind::Query if ForwardRequest::matches(bytes) => false,
+            // A turn on scopes can stop all writers.
+            Kind::Query if ScopeRequest::matches(bytes) => false,
             Kind::Query if DownloadRequest::matches(bytes) => permits_download(rights, request, bytes),
             Kind::Call => rights.write && (rights.read || !returns_values(bytes)),
             Kind::Query if KeyRequest::matches(bytes) => {

@@ -138,7 +138,9 @@ pub(super) fn evaluate(
         }
         Target::Leadership => BackupReply::Done.into(),
         Target::WaitTimeout => Response::Woken(Vec::new()).into(),
-        Target::Turn(_) => unreachable!("the confirmation of a turn goes to the queue of turns"),
+        Target::Turn(_) | Target::Scopes(..) => {
+            unreachable!("the confirmation of a turn goes to the queue of turns")
+        }
         Target::Count(slots, confirmed) => {
             store.rows().has_slots(*slots)?;
             store.keys().check_count(*confirmed, time, |_| true).map_err(Unserved::Blocked)?;

@@ -1,12 +1,13 @@
 //! A leader's queue of the writers that hold or wait for keys (docs/internals/partitions.md#turns).
 //!
-//! The queue only delays requests, and safety never depends on it. A request gets all its keys in a partition at once,
-//! and waits only for holders and earlier arrivals. Waiting therefore cannot deadlock while clients visit partitions
-//! in slot order.
+//! The queue only delays requests, and safety depends on it only for [scopes]. A request gets all its keys and scopes in
+//! a partition at once, and waits only for holders and earlier arrivals. Waiting therefore cannot deadlock while clients
+//! visit partitions in slot order.
 
 mod ended;
 mod place;
 mod reservations;
+mod scopes;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -15,8 +16,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::message::client::{Request, RequestBody};
-use haystack_wire::message::data::{self, TransactionId, Wanted};
+use haystack_wire::message::client::{Outcome, Request, RequestBody};
+use haystack_wire::message::data::{self, Response, TransactionId, Wanted};
+use haystack_wire::message::fetch::Hold;
+use haystack_wire::message::scope::covers;
 
 use super::blocked::Blocked;
 use super::context::Context;
@@ -69,6 +72,11 @@ pub(super) fn resubmit(cx: &mut Context<'_>, reply_to: ReplyTo, id: u64, command
     cx.sink.push_back(Out::Retry { reply_to, request });
 }
 
+/// The answer to a request about a turn on scopes, which has lasted since this log index or has ended.
+pub(super) fn scope_reply(granted_at: Option<LogIndex>) -> Outcome {
+    granted_at.map_or(Response::HistoryLost, |at| Response::Observed { at, keys: Vec::new() }).into()
+}
+
 impl Turns {
     pub(super) fn has_places(&self) -> bool {
         !self.places.is_empty()
@@ -102,6 +110,20 @@ impl Turns {
         self.reservations.blocks(key, (now, self.next_serial))
     }
 
+    /// Whether a turn holds a scope with this key.
+    pub(super) fn holds_scope_of(&self, key: &[u8]) -> bool {
+        self.reservations.scopes.holds(key)
+    }
+
+    pub(super) fn has_flush(&self) -> bool {
+        self.reservations.scopes.has_flush()
+    }
+
+    /// The log index since which a turn has held its scopes.
+    pub(super) fn granted_at(&self, turn: u64) -> Option<LogIndex> {
+        self.place(WriterId::Turn(turn))?.granted_at
+    }
+
     /// Whether a request that arrived at `received` must leave a key to another request. A commit has the rank of its
     /// `turn`.
     pub(super) fn blocks(
@@ -115,17 +137,18 @@ impl Turns {
             .and_then(|turn| self.ranks.get(&WriterId::Turn(turn)))
             .or_else(|| self.ranks.get(&writer.id));
         let rank = known.copied().unwrap_or((received, self.next_serial));
-        !writer.ignores_reservations()
-            && writer
-                .keys
-                .iter()
-                .any(|key| self.reservations.blocks(key, rank) && !writer.has_locked(store, key))
+        self.reservations.scopes.blocks(store, writer, rank, turn.is_some())
+            || !writer.ignores_reservations()
+                && writer
+                    .keys
+                    .iter()
+                    .any(|key| self.reservations.blocks(key, rank) && !writer.has_locked(store, key))
     }
 
     /// Adds a place unless the queue is full. A blocked request may fill only half of the queue, so that the waiters
     /// for one stuck key cannot prevent turns on other keys.
     fn insert(&mut self, writer: Writer, received: Instant, bytes: usize, is_blocked: bool) -> Option<Rank> {
-        let bytes = bytes + writer.keys.iter().map(Bytes::len).sum::<usize>();
+        let bytes = bytes + writer.bytes();
         let divisor = if is_blocked { 2 } else { 1 };
         if self.places.len() >= PLACES_MAX / divisor
             || self.keys + writer.keys.len() > KEYS_MAX / divisor
@@ -150,6 +173,7 @@ impl Turns {
             return;
         };
         self.reservations.remove_added(rank);
+        self.reservations.scopes.remove(rank);
         place.drop_reservation(&mut self.reservations);
         self.keys -= place.writer.keys.len();
         self.bytes -= place.bytes;
@@ -159,7 +183,7 @@ impl Turns {
         }
     }
 
-    /// Removes a request's place, unless the place stands for a `Prepare` that is already in the log.
+    /// Removes a request's place, unless the place stands for a `Prepare` or a flush that is already in the log.
     fn cancel(&mut self, cx: &mut Context<'_>, id: WriterId) {
         if self.place(id).is_some_and(|place| !matches!(place.state, State::Locking { .. })) {
             self.remove(cx, id);
@@ -177,6 +201,7 @@ impl Turns {
         // A retry can be a few bytes longer than the first attempt, because it acknowledges more replies.
         let fits = |place: &Place| {
             place.writer.keys == writer.keys
+                && place.writer.scopes == writer.scopes
                 && attempt.bytes() <= place.bytes + size_of::<u64>()
                 && !matches!(place.state, State::Locking { .. })
         };
@@ -203,12 +228,18 @@ impl Turns {
             // A waiting copy of this attempt must not be refused, since the attempt may now take effect.
             place.attempt.take_if(|attempt| attempt.id == id);
         }
-        let (WriterId::Prepare(_), Some(index)) = (writer.id, index) else {
-            return self.cancel(cx, writer.id);
+        let (received, index) = match (writer.id, index) {
+            (WriterId::Prepare(_), Some(index)) => (cx.now, index),
+            // A flush holds nothing, so only its rank keeps later transactions from taking locks.
+            (WriterId::Flush(..), Some(index)) => {
+                (self.ranks.get(&writer.id).map_or(cx.now, |rank| rank.0), index)
+            }
+            _ => return self.cancel(cx, writer.id),
         };
         self.remove(cx, writer.id);
         // If the queue is full, later writes to these keys are appended, meet the locks, and are resubmitted.
-        if let Some(place) = self.insert(writer, cx.now, 0, false).and_then(|rank| self.places.get_mut(&rank))
+        if let Some(place) =
+            self.insert(writer, received, 0, false).and_then(|rank| self.places.get_mut(&rank))
         {
             place.state = State::Locking { end: index + 1 };
             place.update_reservation(cx.now, &mut self.reservations);
@@ -239,8 +270,7 @@ impl Turns {
         let (Work::Take { keys, .. }, Some(store)) = (&attempt.work, cx.replica.store()) else {
             return attempt.refuse(cx);
         };
-        let writer =
-            Writer { id: WriterId::Turn(turn), keys: keys.iter().map(|wanted| wanted.key.clone()).collect() };
+        let writer = Writer::of_keys(WriterId::Turn(turn), keys.iter().map(|wanted| wanted.key.clone()));
         let read = Read { reply_to: attempt.reply_to, id: attempt.id, target: Target::Turn(turn) };
         if self.place(writer.id).is_none() && reads.push(read).is_err() {
             return attempt.refuse(cx);
@@ -248,6 +278,18 @@ impl Turns {
         let is_blocked = self.blocks(store, &writer, None, attempt.reply_to.received)
             || writer.keys.iter().any(|key| store.locks().is_locked(key));
         self.enqueue(cx, &writer, attempt, is_blocked);
+    }
+
+    /// Queues a request for scopes, unless it repeats one that was granted or released.
+    pub(super) fn take_scopes(&mut self, cx: &mut Context<'_>, turn: u64, writer: &Writer, attempt: Attempt) {
+        let is_granted =
+            self.place(writer.id).is_some_and(|place| matches!(place.state, State::Granted { .. }));
+        if is_granted || self.ended.contains(writer.id) {
+            return cx.reply(attempt.reply_to, attempt.id, scope_reply(self.granted_at(turn)));
+        }
+        self.enqueue(cx, writer, attempt, !self.reservations.scopes.is_empty());
+        // The grant returns no data, and the turn's check confirms the leader.
+        self.confirm(turn);
     }
 
     /// Extends a granted renewable turn, and adds keys to it. They are added without waiting, since a request that waits
@@ -290,6 +332,7 @@ impl Turns {
         self.expire(cx, applied);
         self.end_spent_turns(cx);
         self.review_reservations(cx, applied);
+        self.review_scopes(cx);
         self.resume_commands(cx);
         self.grant_turns(cx, blocked, applied);
         for place in self.places.values_mut() {
@@ -345,6 +388,31 @@ impl Turns {
         }
     }
 
+    /// Finds out which locks and reserved keys the requests for scopes are waiting for.
+    fn review_scopes(&mut self, cx: &Context<'_>) {
+        let Some(store) = cx.replica.store().filter(|_| !self.reservations.scopes.is_empty()) else { return };
+        self.reservations.scopes.has_turn_on_keys = self
+            .places
+            .values()
+            .any(|place| place.renewable_until.is_some() && place.writer.scopes.is_empty());
+        let waits = |place: &Place| !place.writer.scopes.is_empty() && place.granted_at.is_none();
+        for rank in
+            Vec::from_iter(self.places.iter().filter(|(_, place)| waits(place)).map(|(rank, _)| *rank))
+        {
+            let Place { writer, state, .. } = &self.places[&rank];
+            let has_key =
+                |other: &Place| other.keys_ahead_of(rank).iter().any(|key| covers(&writer.scopes, key));
+            // A flush takes only an instant, so it may pass reserved keys. A turn behind another one need not search.
+            let is_behind_keys = matches!((writer.id, state), (WriterId::Turn(_), State::Waiting))
+                && !self.reservations.scopes.blocks(store, writer, rank, false)
+                && self.places.values().any(has_key);
+            let Some(place) = self.places.get_mut(&rank) else { continue };
+            place.scope_wait.is_behind_keys = is_behind_keys;
+            place.scope_wait.review(cx.now, store, &place.writer.scopes, self.old_below);
+            place.update_reservation(cx.now, &mut self.reservations);
+        }
+    }
+
     fn resume_commands(&mut self, cx: &mut Context<'_>) {
         for place in self.places.values_mut() {
             if place.state == State::Waiting
@@ -368,19 +436,24 @@ impl Turns {
             let Machine::Data(store) = &mut cx.replica.machine else { return };
             if place.state == State::Waiting && !place.is_blocked(store, &self.reservations) {
                 place.state = State::Draining { end: cx.replica.broadcast.len() };
+                mutate!(cx.replica, ScopeUndrained if !place.writer.scopes.is_empty() => place.state = State::Draining { end: applied });
             }
             if place.is_confirmed && matches!(place.state, State::Draining { end } if end <= applied) {
                 // The drained entries may include a `Prepare` that had no place, such as one from an earlier leader.
                 if place.is_blocked(store, &self.reservations) {
                     place.state = State::Waiting;
-                } else if let Some(Attempt { reply_to, id, work: Work::Take { keys, selections, hold } }) =
-                    place.attempt.take()
-                {
-                    place.grant(cx.now, hold);
+                } else if let Some(Attempt { reply_to, id, work }) = place.attempt.take() {
                     store.stats_mut().turns_granted += 1;
-                    let time = cx.clock.time(cx.now, cx.replica);
-                    let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
-                    blocked.serve_read(cx, read, time);
+                    if let Work::Take { keys, selections, hold } = work {
+                        place.grant(cx.now, hold);
+                        let time = cx.clock.time(cx.now, cx.replica);
+                        let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
+                        blocked.serve_read(cx, read, time);
+                    } else {
+                        place.grant(cx.now, Hold::Renewable);
+                        place.granted_at = Some(applied);
+                        cx.reply(reply_to, id, scope_reply(place.granted_at));
+                    }
                 }
             }
             place.update_reservation(cx.now, &mut self.reservations);

@@ -358,10 +358,7 @@ impl Server {
             Order::ExpectService => self.gateway.expect_service(now),
             Order::ResumeLogins => self.gateway.resume_logins(),
             Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
-            Order::Level(level) => {
-                self.level = level;
-                self.gateway.set_level(level.unwrap_or_default());
-            }
+            Order::Level(level) => self.level = level,
             Order::Node(node) => self.gateway.set_node(node),
             Order::Resign(is_resigning) => self.gateway.set_resigning(now, is_resigning),
             Order::Exit => self.may_exit = true,

@@ -21,7 +21,6 @@ use haystack_commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
-use haystack_wire::level::Level;
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::rng::Rng;
 use haystack_wire::sorted::SortedSet;
@@ -132,6 +131,7 @@ impl Gateway {
         };
         shared.pool.native_ids.write().push(shared.backend.client.id());
         shared.backend.thread = thread;
+        shared.backend.level = shared.pool.level.clone();
         let has_other_threads = index == BLOCKING_THREAD && shared.pool.gateways > 1;
         shared.executor.waiters.published = has_other_threads.then(|| shared.pool.awaited_keys.clone());
         shared.backend.redelivers = shared.config.redelivers;
@@ -225,11 +225,6 @@ impl Gateway {
     /// client would not learn of a new one.
     pub const fn set_epoch(&mut self, epoch: Epoch) {
         self.shared.cluster.set_epoch(epoch);
-    }
-
-    /// Sets the cluster's feature level.
-    pub const fn set_level(&mut self, level: Level) {
-        self.shared.backend.level = level;
     }
 
     /// Sets the node of this daemon.

@@ -16,6 +16,7 @@ use haystack_commands::protocol::{Limit, LimitError, Reply};
 use haystack_instrument::mutate;
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
+use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR, SlotRange};
@@ -25,6 +26,8 @@ use haystack_wire::message::data::{
     Action, Expiry, Feed, Item, Op, OpResult, Query, Transaction, UNCOMMITTED, Verdict,
 };
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::scope::Step;
 use haystack_wire::message::shared::Change;
 use haystack_wire::message::turn::CommitOptions;
 use haystack_wire::rng::Rng;
@@ -258,11 +261,11 @@ pub(crate) struct Backend {
     /// The node of this daemon.
     pub(crate) node: Option<NodeId>,
     pub(crate) obstacles: Obstacles,
-    /// The cluster's feature level, as far as the node knows it.
-    pub(crate) level: Level,
     /// Whether pops leave claims. Deleting a key must then also delete the claims on it.
     pub(crate) redelivers: bool,
     pub(super) cache_rules: Locked<CacheRules>,
+    /// The cluster's feature level.
+    pub(crate) level: Locked<Level>,
     /// The limits of this gateway's lane.
     pub(crate) limits: Limits,
     /// The configured timeout. In the bulk lane it applies to each request, and not to a whole unit.
@@ -448,9 +451,9 @@ impl Backend {
             thread: Thread::default(),
             node: None,
             obstacles: Obstacles::default(),
-            level: Level::OLDEST,
             redelivers: false,
             cache_rules,
+            level: Locked::default(),
             limits: Limits::SMALL,
             timeout: TIMEOUT,
             flights: IdMap::default(),
@@ -571,6 +574,7 @@ impl Backend {
                 (Some(transaction), Some(options), Some(riders))
             }
             Request::Large(commit) => (Some(&commit.transaction), None, None),
+            Request::Scoped(scoped) => (Some(&scoped.commit.transaction), None, None),
             _ => (None, None, None),
         };
         let write = Purpose::Write {
@@ -579,13 +583,15 @@ impl Backend {
         };
         let leaving = |share: u32| attempt.min(deadline - deadline.saturating_since(now) / share);
         let (purpose, until) = match &request {
-            Request::Large(_) => (write, attempt),
+            Request::Large(_) | Request::Scoped(_) => (write, attempt),
             // The client fences the unit by itself if the leader fails, so less time is reserved for that.
             Request::Forward { .. } => (write, leaving(2 * RESOLVE_SHARE)),
             _ if transaction.is_some_and(|it| !it.is_read_only()) => (write, leaving(RESOLVE_SHARE)),
             // With predecessors, even a read has a number, which must be fenced after a timeout.
             _ if riders.is_some_and(|it| !it.after.is_empty()) => (write, leaving(RESOLVE_SHARE)),
             Request::Turn(read) if read.is_peek() => (Purpose::Peek, attempt),
+            // A leader grants scopes without a majority.
+            Request::Scope(request) if matches!(request.step, Step::Take { .. }) => (Purpose::Peek, attempt),
             _ if owner.only_peeks() => (Purpose::Peek, attempt),
             _ => (Purpose::Read, attempt),
         };
@@ -608,6 +614,18 @@ impl Backend {
                 None
             }
         }
+    }
+
+    /// Asks whether bulk work is making progress in the partition of a slot.
+    pub(super) fn inquire(&mut self, owner: Owner, slot: Slot, deadline: Instant) {
+        // The tag of a slot's claims is a key in that slot.
+        let inquiry = KeyRequest::Progress(Bytes::copy_from_slice(&claims_tag(slot)));
+        self.submit(owner, Request::from(inquiry), deadline);
+    }
+
+    /// The time for an inquiry after a request has timed out. It is short, since the partition may be down.
+    pub(super) fn inquiry_time(&self) -> Duration {
+        (self.timeout / RESOLVE_SHARE).max(self.client.answer_time().smoothed() * 4).min(self.timeout)
     }
 
     /// Asks the coordinator for a change of the shared configuration.

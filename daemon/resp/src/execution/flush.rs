@@ -2,6 +2,9 @@
 //!
 //! Each request names a partition's first slot, and its answer tells where that partition ended. If it has split
 //! meanwhile, the next slot gets a request of its own. Partitions never merge, so no slot is flushed twice.
+//!
+//! A request waits at its leader until the keys have no locks (daemon/core/src/group/turns/scopes.rs). If it times out
+//! behind bulk work it is made again, since giving up would leave that partition's keys.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +19,7 @@ use haystack_wire::message::flush::Flush;
 use haystack_wire::message::turn::CommitOptions;
 
 use super::backend::{Failure, UncertainWrite};
+use super::bulk_wait::BulkWait;
 use super::keyspace::Keyspace;
 use super::task::{Call, Io};
 
@@ -58,6 +62,7 @@ impl Flusher {
         keyspace: &Keyspace,
         mut waiting: Vec<SlotRange>,
     ) -> Result<(), Failure> {
+        let wait = BulkWait::begin(io);
         let mut expected_ends = BTreeMap::new();
         let mut in_flight = 0;
         let mut result = Ok(());
@@ -75,7 +80,15 @@ impl Flusher {
             }
             // Even after a failure, every request must end first, or it could overtake the connection's next command.
             if in_flight == 0 {
-                return result;
+                let Err(failure) = &result else { return result };
+                let failed = Vec::from_iter(expected_ends.keys().copied());
+                if !wait.excuses(io, failure, &failed).await {
+                    return result;
+                }
+                let ranges = std::mem::take(&mut expected_ends).into_iter();
+                waiting.extend(ranges.map(|(first, last)| SlotRange { first, last }));
+                result = Ok(());
+                continue;
             }
             in_flight -= 1;
             match io.receive().await.1 {
@@ -88,13 +101,19 @@ impl Flusher {
                     let end = expected_ends.remove(&first).filter(|end| last < *end);
                     waiting.extend(end.map(|end| SlotRange { first: Slot(last.0 + 1), last: end }));
                 }
-                Ok(Answer::Executed { verdict: Verdict::Otherwise(_), .. }) => {}
+                Ok(Answer::Executed { verdict: Verdict::Otherwise(results), .. }) => {
+                    if let Some(&OpResult::Number(first)) = results.first() {
+                        expected_ends.remove(&Slot(first as u16));
+                    }
+                }
                 Err(failure) if failure.is_level_too_low() => {}
                 Err(Failure::Uncertain(write)) => {
                     self.has_written = true;
                     self.uncertain.extend(write);
                     result = Err(Failure::Uncertain(None));
                 }
+                // An unknown outcome must not be reported as a failure, nor be followed by another request.
+                _ if matches!(result, Err(Failure::Uncertain(_))) => {}
                 outcome => result = outcome.and(Err(Failure::unexpected())),
             }
         }

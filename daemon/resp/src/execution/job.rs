@@ -3,7 +3,8 @@
 //! An evaluation that misses data is repeated, in another *pass*, once that data is read.
 //!
 //! No reply leaves a job before the values that it was computed from are known to have existed together. After a
-//! conflict the job takes a turn on its keys, so that its next attempt succeeds. Safety never depends on the turn.
+//! conflict the job takes a turn on its keys, so that its next attempt succeeds. Safety depends on the turn only if the job
+//! [lists keys](scopes).
 //!
 //! If a unit may write, the leaders answer its reads without consulting a majority, since the result is validated anyway:
 //!
@@ -31,6 +32,7 @@ mod pins;
 mod postponed;
 mod read_ahead;
 mod receipts;
+mod scopes;
 mod turn;
 
 use std::time::Duration;
@@ -64,6 +66,7 @@ use following::Link;
 use inputs::Inputs;
 use lister::Lister;
 use memory::Memory;
+use scopes::{ScopeTask, Scopes};
 use turn::Turn;
 
 /// After a conflict on a key, jobs that use it take a turn at once for this long.
@@ -78,6 +81,8 @@ const SLOW_CONFLICT_SHARE: u32 = 6;
 const SUSPECTED_KEYS_MAX: usize = 4;
 /// A job gives up its turn if a further read takes this much longer than usual.
 const STALLED_READ_TIME: Duration = Duration::from_millis(30);
+/// A job gives up a renewable turn if a read gets no answer for this long. The read may wait for a writer that waits for the turn.
+const STALLED_TIME: Duration = Duration::from_secs(1);
 
 /// The state that jobs share.
 pub(super) struct Context<'a> {
@@ -93,6 +98,11 @@ impl Context<'_> {
     fn mark_contended(&mut self, key: &[u8]) {
         self.contended.insert(Bytes::copy_from_slice(key), self.now + CONTENDED_TIME, key.len());
     }
+}
+
+/// The time after which a read is probably waiting for a lock.
+fn read_patience(cx: &Context<'_>) -> Duration {
+    STALLED_READ_TIME + cx.backend.client.answer_time().smoothed() * 4
 }
 
 pub(super) fn check_key_count(count: usize, limit: usize) -> Result<(), Failure> {
@@ -156,6 +166,10 @@ pub(super) enum Phase {
     Supplied(Supply),
     /// The job reads the listings that the last pass has missed.
     Listing(Lister, Task<Result<(), Failure>>),
+    /// The job takes a turn on its scopes.
+    Taking(ScopeTask),
+    /// The job has nothing to write, and checks that its turn on scopes has lasted.
+    Checking(ScopeTask),
     /// The job looks for claims on the keys that it deletes.
     Searching(Box<ClaimSearch>),
     /// The job waits for its predecessors, and then repeats its pass.
@@ -239,6 +253,7 @@ pub(super) struct Job {
     attempt: Attempt,
     pub(super) fallbacks: Fallbacks,
     pub(super) turn: Turn,
+    scopes: Scopes,
     /// A retry compares its first read with these, to find the contended keys.
     pub(super) inputs: Inputs,
     read_bytes: usize,
@@ -323,18 +338,34 @@ impl Job {
     /// that waits for this turn.
     pub(super) fn tend_turn(&mut self, cx: &mut Context<'_>) {
         if self.policy().renews_turns {
-            let has_stalled = self.turn.has_stalled(cx.now, self.phase.is_reading());
+            // Waiting for scopes follows the order of slots, and so cannot deadlock.
+            let is_reading = self.phase.is_reading() && !matches!(self.phase, Phase::Taking(_));
+            let has_stalled = self.turn.has_stalled(cx.now, is_reading, self.stall_time(cx));
             return if has_stalled { self.yield_turn(cx) } else { self.turn.renew(cx) };
         }
-        let patience = STALLED_READ_TIME + cx.backend.client.answer_time().smoothed() * 4;
         if matches!(
             self.phase,
             Phase::Reading(_, Purpose::Supplement) | Phase::Listing(..) | Phase::Searching(_)
-        ) && self.attempt.supplement_start + patience <= cx.now
+        ) && self.attempt.supplement_start + read_patience(cx) <= cx.now
             && self.turn.is_held()
             && !mutated!(cx.backend, TurnKeptWhileStalled)
         {
             self.yield_turn(cx);
+        }
+    }
+
+    /// How long a job with a renewable turn waits for an answer.
+    fn stall_time(&self, cx: &Context<'_>) -> Duration {
+        match &self.phase {
+            _ if self.scopes.is_empty() => STALLED_TIME,
+            // The writer that has locked such a key is likely to wait for the scopes, and all other writers wait with it.
+            Phase::Reading(round, Purpose::Supplement)
+                if self.scopes.turns == 1 && round.unanswered().any(|key| !self.scopes.covers(key)) =>
+            {
+                read_patience(cx)
+            }
+            // Without its turn the job must start again, so it would never finish on a network that is merely slow.
+            _ => STALLED_TIME * self.scopes.turns,
         }
     }
 
@@ -359,7 +390,7 @@ impl Job {
             if let Phase::Reading(round, _) = &mut self.phase {
                 round.forgo_turn();
             }
-            release_turn(cx.backend, turn, self.inputs.needs.keys());
+            release_turn(cx.backend, turn, self.inputs.needs.keys().chain(&self.scopes.visited()));
         }
     }
 
@@ -446,6 +477,9 @@ impl Job {
             return self.abandon();
         }
         self.attempt = Attempt::default();
+        if !self.scopes.is_empty() {
+            return self.take_scopes(cx);
+        }
         if self.policy().renews_turns {
             return self.take_renewable_turn(cx);
         }
@@ -507,6 +541,8 @@ impl Job {
                 self.attempt.effort.end(cx.now);
                 self.list(cx, (lister, task), Some((part, outcome)))
             }
+            Phase::Taking(task) => self.on_taking(cx, task, outcome),
+            Phase::Checking(task) => self.on_checking(cx, task, Some(outcome)),
             Phase::Searching(search) => self.on_claims(cx, search, outcome),
             Phase::Committing if matches!(outcome, Err(Failure::Claimed)) => {
                 self.release(cx);
@@ -516,10 +552,14 @@ impl Job {
         }
     }
 
-    /// Marks the keys that changed since the last evaluation as contended, and returns whether there are any.
-    fn note_changes(&self, cx: &mut Context<'_>, round: &Round) -> bool {
+    /// Marks the keys that a round has found changed as contended, and returns whether there are any.
+    fn note_changes<'a>(
+        cx: &mut Context<'_>,
+        earlier: impl Iterator<Item = (&'a Bytes, &'a Seen)>,
+        round: &Round,
+    ) -> bool {
         let mut has_changes = false;
-        for ((key, old), new) in self.inputs.seen.iter().zip(&round.seen) {
+        for ((key, old), new) in earlier.zip(&round.seen) {
             if !new.is_unchanged_since(old) {
                 cx.mark_contended(key);
                 has_changes = true;
@@ -573,7 +613,7 @@ impl Job {
         } else if self.attempt.is_pinned && round.seen.iter().any(|seen| seen.collection.is_some()) {
             self.on_pinned(cx, round)
         } else {
-            self.note_changes(cx, &round);
+            Self::note_changes(cx, self.inputs.seen.iter(), &round);
             let is_atomic = round.is_atomic();
             let mut seen = round.into_seen();
             let needs = std::mem::take(&mut self.inputs.needs);

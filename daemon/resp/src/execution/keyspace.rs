@@ -14,6 +14,7 @@ use haystack_wire::database::{Database, SCRIPT_PREFIX, reserved_prefix};
 use haystack_wire::ids::Slot;
 use haystack_wire::internal::claimed_queue;
 use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::caches::{PREFIX_BYTES_MAX, Scope};
 use haystack_wire::message::data::Pattern;
 use haystack_wire::message::flush::Flush;
 
@@ -102,6 +103,17 @@ impl Keyspace {
         let prefixes =
             ranges.map(|range| (range.database, range.prefix.slice(range.database.prefix().len()..)));
         Flush::new(slots.first, prefixes).filter(|flush| !flush.scopes.is_empty())
+    }
+
+    /// Scopes that contain these keys, and the claims on them.
+    pub(super) fn scopes(&self) -> Vec<Scope> {
+        let scope = |range: &KeyRange| {
+            let mut scope = Scope::of(range.database);
+            scope.prefix = range.prefix.slice(range.database.prefix().len()..);
+            scope.prefix.truncate(PREFIX_BYTES_MAX);
+            scope
+        };
+        self.ranges.iter().filter(|range| !range.is_of_claims).map(scope).collect()
     }
 
     /// Whether a stored key holds claims on one of these keys.

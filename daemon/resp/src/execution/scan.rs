@@ -27,6 +27,7 @@ use haystack_wire::slot::SLOTS;
 use haystack_wire::sorted::SortedSet;
 
 use super::backend::{Backend, Failure, LEVEL_REFUSALS_MAX};
+use super::bulk_wait::BulkWait;
 use super::cursors::{
     CURSOR_BITS, Cursors, DENSE_KEYS, Position, Search, cursor, is_landmark, slot_of_cursor,
 };
@@ -61,7 +62,7 @@ pub(crate) enum Goal {
 #[derive(Debug)]
 pub(crate) struct Walk {
     goal: Goal,
-    keyspace: Keyspace,
+    pub(super) keyspace: Keyspace,
     pattern: Option<Bytes>,
     /// The name of the only type to return.
     type_name: Option<&'static str>,
@@ -110,8 +111,10 @@ fn type_name(kind: Option<Type>) -> &'static str {
     kind.map_or("string", Type::name)
 }
 
-/// Makes a request, and repeats it for a while if its leader has yet to learn the feature level.
-async fn ask(io: &Io, request: Request) -> Outcome {
+/// Makes a request, and repeats it for a while if its leader has yet to learn the feature level. If it `flushes` the
+/// partition of a slot, it also waits for bulk work there.
+async fn ask(io: &Io, request: Request, flushes: Option<Slot>) -> Outcome {
+    let wait = BulkWait::begin(io);
     let until = io.read().now + TIMEOUT;
     let mut refusals = 0;
     loop {
@@ -121,6 +124,7 @@ async fn ask(io: &Io, request: Request) -> Outcome {
             {
                 refusals += 1
             }
+            Err(failure) if wait.excuses(io, &failure, flushes.as_slice()).await => {}
             outcome => return outcome,
         }
     }
@@ -239,6 +243,10 @@ impl Walk {
         self.goal == Goal::Delete
     }
 
+    fn flushed_slot(&self) -> Option<Slot> {
+        self.writes().then_some(self.slots.first)
+    }
+
     /// Whether the client's result stays correct if several daemons walk the same partition.
     pub(crate) const fn tolerates_overlap(&self) -> bool {
         matches!(self.goal, Goal::Scan(_) | Goal::Delete | Goal::Random { .. })
@@ -299,7 +307,7 @@ impl Walk {
         let then = self.keys.drain(..).map(|key| Op { key, action: Action::Delete }).collect();
         self.bytes = 0;
         let transaction = Transaction { conditions, then, ..Transaction::default() };
-        let answer = ask(io, Request::Transaction(transaction)).await?;
+        let answer = ask(io, Request::Transaction(transaction), self.flushed_slot()).await?;
         // After a split, the tested values must travel between the halves, and may be too large for that.
         Ok(matches!(answer, Answer::Executed { verdict: Verdict::Then(_), .. }))
     }
@@ -394,7 +402,7 @@ impl Walk {
     }
 
     async fn read_page(&mut self, io: &Io, query: Query) -> Result<(), Failure> {
-        let Answer::Response(response) = ask(io, Request::Query(query)).await? else {
+        let Answer::Response(response) = ask(io, Request::Query(query), self.flushed_slot()).await? else {
             return Err(Failure::unexpected());
         };
         match response {

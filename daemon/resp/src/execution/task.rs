@@ -15,6 +15,7 @@ use std::time::Duration;
 use haystack_client_core::data::Request;
 use haystack_commands::locked::Locked;
 use haystack_wire::Instant;
+use haystack_wire::ids::Slot;
 use haystack_wire::level::Level;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::shared::Change;
@@ -26,6 +27,8 @@ use super::backend::{Backend, Deadline, Failure, Owner, UncertainWrite, map_requ
 #[derive(Debug)]
 pub(crate) enum Call {
     Request(Request),
+    /// Asks whether bulk work is making progress in the partition of this slot.
+    Inquire(Slot),
     Resolve(UncertainWrite),
     Configure(Change),
 }
@@ -120,12 +123,13 @@ impl<T> Task<T> {
         answer: Option<(usize, Outcome)>,
     ) -> Option<T> {
         let now = backend.now;
-        let level = backend.level;
+        let level = *backend.level.read();
         *self.io.write() = Exchange { now, map: backend.shared_map(), level, answer, ..Exchange::default() };
         let result = self.poll();
         for (tag, call) in std::mem::take(&mut self.io.write().calls) {
             match call {
                 Call::Request(request) => backend.submit(owner(tag), request, deadline),
+                Call::Inquire(slot) => backend.inquire(owner(tag), slot, now + backend.inquiry_time()),
                 Call::Resolve(write) => backend.resolve(owner(tag), write, deadline.attempt),
                 Call::Configure(change) => backend.configure(owner(tag), change, deadline.attempt),
             }

@@ -178,9 +178,7 @@ impl Cluster {
         let mut datagrams = world.read_sockets(at, |socket, from, bytes| {
             driver.threads.gateway(socket.0.into()).client().handle_datagram(local, from, bytes)
         });
-        let level = world.record.references.directory().mode().level;
-        driver.threads.gateways().for_each(|gateway| gateway.set_level(level));
-        world.record.redis.borrow_mut().level = level;
+        driver.set_level(world.record.references.directory().mode().level);
         driver.pool.set_cache_rules(world.record.references.directory().shared().caches());
         if let Some(node) = world.id_at(at - world.gateway_hosts().start) {
             driver.threads.gateways().for_each(|gateway| gateway.set_node(node));

@@ -9,7 +9,7 @@ use haystack_wire::database::Database;
 use haystack_wire::message::caches::PREFIX_BYTES_MAX;
 
 use super::call::WriteOutcome;
-use super::connection::{Connection, command};
+use super::connection::{Connection, command, transaction};
 use super::histories::flushes::Span;
 use super::replies::{fate, number};
 use super::units;
@@ -99,7 +99,9 @@ async fn flush(io: &mut Connection, database: u8, uncertain: &mut Vec<usize>) ->
     let (name, only) = if io.dice.coin() { ("FLUSHDB", Some(database)) } else { ("FLUSHALL", None) };
     let mode = ["", " SYNC", " ASYNC"][io.dice.index(3)];
     let id = io.ledger().flushes.begin(only, io.now());
-    let reply = io.ask(vec![command(&format!("{name}{mode}"))]).await?;
+    let line = format!("{name}{mode}");
+    let commands = if io.dice.chance(250_000) { transaction([line]) } else { vec![command(&line)] };
+    let reply = io.ask(commands).await?;
     match fate(&reply)? {
         WriteOutcome::Unknown => uncertain.push(id),
         outcome => io.ledger().flushes.end(id, outcome, io.now()),

@@ -8,7 +8,7 @@ use haystack_wire::level::Level;
 use haystack_wire::message::data::Change;
 
 use super::call::WriteOutcome;
-use super::histories::{caches, dependencies, flushes, groups, messages, models, queues, wakeups};
+use super::histories::{caches, dependencies, flushes, groups, listings, messages, models, queues, wakeups};
 use crate::check::model::{Commit, Eviction};
 use crate::check::{Check, ensure};
 use crate::coverage::Coverage;
@@ -80,6 +80,7 @@ pub(crate) struct Ledger {
     pub(super) flushes: flushes::History,
     /// The feature level that the gateways know.
     pub(crate) level: Level,
+    pub(super) listings: listings::History,
     pub(super) queues: queues::History,
     pub(super) groups: groups::History,
     pub(crate) waiters: wakeups::Waiters,
@@ -198,6 +199,7 @@ impl Ledger {
     pub(crate) fn check(&self) -> Check {
         self.check_sequences()?;
         self.models.check()?;
+        self.listings.check()?;
         self.dependencies.check()
     }
 

@@ -4,8 +4,8 @@ use std::pin::Pin;
 
 use super::connection::Connection;
 use super::{
-    Gateways, caches, dependencies, flushes, groups, lock_flushes, messages, models, notifications, policies,
-    queues, wakeups, workloads,
+    Gateways, caches, dependencies, flushes, groups, listings, lock_flushes, messages, models, notifications,
+    policies, queues, wakeups, workloads,
 };
 use crate::check::Check;
 use crate::scenario::gateways::Workload;
@@ -45,6 +45,7 @@ pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<>
         Workload::Wakeups => roles![wakeups::wait, wakeups::wake],
         Workload::Messages => roles![messages::subscribe, messages::publish],
         Workload::Caches => roles![caches::read, caches::write],
+        Workload::Listings => roles![listings::list, listings::write, listings::list],
     });
     workloads
         .chain(roles![notifications::listen].repeat(settings.notifies.into()))

@@ -205,6 +205,7 @@ fn set_gateways(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenari
         (Feature::Queues, Workload::Queues),
         (Feature::Groups, Workload::Groups),
         (Feature::Messages, Workload::Messages),
+        (Feature::Listings, Workload::Listings),
     ] {
         settings.workloads[workload as usize] = drawn(feature).is_some();
     }

@@ -26,11 +26,12 @@ pub(crate) enum Workload {
     Messages,
     Groups,
     Caches,
+    Listings,
 }
 
 impl Workload {
     /// All workloads, with the names that `--without` takes.
-    pub(crate) const ALL: [(Self, &str); 8] = [
+    pub(crate) const ALL: [(Self, &str); 9] = [
         (Self::Strings, "strings"),
         (Self::Models, "models"),
         (Self::Dependencies, "dependencies"),
@@ -39,6 +40,7 @@ impl Workload {
         (Self::Messages, "messages"),
         (Self::Groups, "groups"),
         (Self::Caches, "caches"),
+        (Self::Listings, "listings"),
     ];
 }
 
@@ -200,6 +202,7 @@ fn choose_workloads(seed: u64, dice: &mut Dice, scenario: &mut Scenario, enabled
         let is_drawn = match workload {
             // A separate random stream gives a seed the same scenario with and without this workload.
             Workload::Caches => Dice::new(seed, "client-side caching").chance(400_000),
+            Workload::Listings => Dice::new(seed, "listings").coin(),
             _ => dice.chance(600_000) || workload == Workload::Strings,
         };
         (is_drawn, enabled(name) && !(needs_room(workload) && scenario.memory_limit.is_some()))

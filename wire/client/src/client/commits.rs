@@ -4,9 +4,9 @@ use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::Version;
 use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{Call, Decision, Query, Transaction, Update, Verdict};
 use haystack_wire::message::download::LONG_VALUE;
-use haystack_wire::message::large::LargeReply;
 use haystack_wire::message::turn::TurnRequest;
 
 use super::Client;
@@ -275,8 +275,10 @@ impl Client {
             Some(Err(usage)) => self.complete_data(now, key, Err(usage.into())),
             None => {}
         }
-        while let Some(stage) = self.ops.get_mut(key).and_then(|op| op.run()?.next_stage(key)) {
-            self.send_large_step(now, stage);
+        while let Some(run) = self.ops.get_mut(key).and_then(Op::run)
+            && let Some(step) = run.next_stage(key).or_else(|| run.next_check(key))
+        {
+            self.send_large_step(now, step);
         }
         if let Some(mut entry) = self.ops.entry(key)
             && let Some(wake) = entry.op.run().map(|run| run.wake(now))
@@ -300,7 +302,7 @@ impl Client {
     }
 
     /// Handles the answer to the call `key` of a large commit.
-    pub(super) fn on_large_reply(&mut self, now: Instant, key: Key, reply: &LargeReply) {
+    pub(super) fn on_large_reply(&mut self, now: Instant, key: Key, outcome: &Outcome) {
         let Some(&Data::LargeStep(LargeStep { parent, share, .. })) =
             self.ops.get(key).and_then(|op| op.work.data())
         else {
@@ -308,7 +310,12 @@ impl Client {
         };
         let Some(parent) = parent else { return self.complete_data(now, key, Ok(Answer::NeverApplies)) };
         let Some(run) = self.ops.get_mut(parent).and_then(Op::run) else { return };
-        let step = match run.on_reply(now, key, share, reply) {
+        let progress = match outcome {
+            Outcome::Large(reply) => run.on_reply(now, key, share, reply),
+            Outcome::Response(response) if run.is_checking() => run.on_checked(key, response),
+            _ => Progress::Call(Step::Malformed),
+        };
+        let step = match progress {
             Progress::Call(step) => return self.follow(now, key, step),
             Progress::Commit(step) => step,
             Progress::Split => {

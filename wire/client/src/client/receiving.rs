@@ -260,7 +260,9 @@ impl Client {
                 Step::Answer(answer) => return self.complete(now, key, Ok(answer)),
                 step => step,
             },
-            (Some(Data::LargeStep(_)), Outcome::Large(reply)) => return self.on_large_reply(now, key, reply),
+            (Some(Data::LargeStep(_)), Outcome::Large(_) | Outcome::Response(_)) => {
+                return self.on_large_reply(now, key, outcome);
+            }
             _ => {
                 let is_too_large =
                     matches!(outcome, Outcome::Response(it) if matches!(**it, Response::TooLarge));

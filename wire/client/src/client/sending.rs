@@ -81,6 +81,9 @@ impl Client {
             Step::TryAgain => self.try_again(now, key),
             Step::RestartLarge => {
                 let Some(mut entry) = self.ops.entry(key) else { return };
+                if entry.op.run().is_some_and(|run| !run.may_restart()) {
+                    return self.follow(now, key, crate::large::conflict());
+                }
                 entry.back_off_until(now + RESTART_PAUSE);
                 if let Some(abandoned) = entry.op.run().map(Run::abandon) {
                     self.abort_large(now, abandoned);

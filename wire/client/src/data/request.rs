@@ -18,6 +18,7 @@ use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::large::Cut;
+use haystack_wire::message::scope::ScopeRequest;
 use haystack_wire::message::tracking::TrackRequest;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use thiserror::Error;
@@ -81,6 +82,23 @@ pub enum Request {
     /// For the Redis gateway: uses a tracker. Answered by [`Answer::Response`].
     #[doc(hidden)]
     Track(Box<TrackRequest>),
+    /// For the Redis gateway: takes or checks a turn on scopes. Answered by [`Answer::Response`].
+    #[doc(hidden)]
+    Scope(Box<ScopeRequest>),
+    /// For the Redis gateway: like [`Self::Large`], but the verdict is also `Otherwise` if a key is busy, a partition has
+    /// split or a check has failed.
+    #[doc(hidden)]
+    Scoped(Box<ScopedCommit>),
+}
+
+/// A large commit that is decided only if a turn on scopes has lasted until all its keys are locked.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScopedCommit {
+    pub commit: LargeCommit,
+    pub turn: u64,
+    /// A check for each partition in which the turn has scopes.
+    pub checks: Vec<ScopeRequest>,
 }
 
 /// What a commit carries besides its transaction.

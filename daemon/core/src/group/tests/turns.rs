@@ -20,6 +20,7 @@ mod fairness;
 mod guards;
 mod large;
 mod options;
+mod scopes;
 mod trackers;
 mod waits;
 

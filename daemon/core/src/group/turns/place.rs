@@ -12,6 +12,7 @@ use haystack_wire::message::fetch::{Hold, Selector};
 use haystack_wire::message::turn::HOLD_MAX_MS;
 
 use super::reservations::{Rank, Reservation, Reservations};
+use super::scopes::{Priority, ScopeWait};
 use super::writer::Writer;
 use crate::group::ReplyTo;
 use crate::group::context::Context;
@@ -23,6 +24,8 @@ use crate::store::Store;
 const RETRY_GRACE: Duration = Duration::from_millis(20);
 /// The limit of [`Place::grace`].
 const RETRY_GRACE_MAX: Duration = Duration::from_millis(200);
+/// The grace of a request for scopes. Each lapse may admit new locks, so it allows for a distant client from the start.
+const SCOPE_GRACE: Duration = Duration::from_millis(500);
 /// How long a refused request keeps its rank. Clients back off for at most half of this.
 const ABSENCE_MAX: Duration = Duration::from_secs(1);
 /// How long after its arrival a `Take` may wait for replication.
@@ -43,6 +46,8 @@ pub(in crate::group) enum Work {
         selections: Vec<Selector>,
         hold: Hold,
     },
+    /// Takes a renewable turn on the writer's scopes and keys, and reads nothing.
+    TakeScopes,
 }
 
 /// An unanswered attempt of a request.
@@ -59,6 +64,7 @@ impl Attempt {
         match &self.work {
             Work::Command(command) => command.len(),
             Work::Take { keys, selections, .. } => size_of_val(&keys[..]) + selection_bytes(selections),
+            Work::TakeScopes => 0,
         }
     }
 
@@ -78,7 +84,8 @@ pub(super) enum State {
     Draining { end: LogIndex },
     /// A turn has been granted.
     Granted { until: Instant },
-    /// A `Prepare` was appended below `end`, and holds its keys until its locks exist.
+    /// A `Prepare` was appended below `end`, and holds its keys until its locks exist. An appended flush
+    /// keeps waiting too, since it may still meet the locks of the entries before it.
     Locking { end: LogIndex },
 }
 
@@ -92,6 +99,9 @@ pub(super) struct Place {
     pub(super) is_confirmed: bool,
     /// For a granted turn that is renewable, its latest end.
     pub(super) renewable_until: Option<Instant>,
+    /// For a turn that a request for scopes has got, the applied index at its grant.
+    pub(super) granted_at: Option<LogIndex>,
+    pub(super) scope_wait: ScopeWait,
     /// The bytes charged to the queue's limit.
     pub(super) bytes: usize,
     rank: Rank,
@@ -108,17 +118,19 @@ pub(super) struct Place {
 }
 
 impl Place {
-    pub(super) const fn new(writer: Writer, rank: Rank, bytes: usize) -> Self {
+    pub(super) fn new(writer: Writer, rank: Rank, bytes: usize) -> Self {
         Self {
+            grace: if writer.scopes.is_empty() { RETRY_GRACE } else { SCOPE_GRACE },
             writer,
             state: State::Waiting,
             attempt: None,
             is_confirmed: false,
             renewable_until: None,
+            granted_at: None,
+            scope_wait: ScopeWait::default(),
             bytes,
             rank,
             reservation: None,
-            grace: RETRY_GRACE,
             blocked_at: 0,
             stuck_at: None,
             insists_until: Instant::ZERO,
@@ -130,7 +142,7 @@ impl Place {
         if let State::Absent { since } = self.state {
             self.state = State::Waiting;
             // A distant client that lost its reservation during every retry might never find all its keys free at once.
-            if self.writer.keys.len() > 1 {
+            if self.writer.keys.len() > 1 && self.writer.scopes.is_empty() {
                 self.grace =
                     (RETRY_GRACE + cx.now.saturating_since(since)).clamp(self.grace, RETRY_GRACE_MAX);
             }
@@ -175,6 +187,14 @@ impl Place {
                 Some((Reservation::Holds(self.rank), all))
             }
         };
+        if !self.writer.scopes.is_empty() {
+            let priority = match self.state {
+                State::Draining { .. } | State::Granted { .. } => Priority::Holds,
+                _ if reservation.is_none() || self.scope_wait.yields => Priority::Yields,
+                State::Waiting | State::Absent { .. } | State::Locking { .. } => Priority::Waits,
+            };
+            reservations.scopes.set(self.rank, &self.writer, priority);
+        }
         if reservation != self.reservation {
             self.drop_reservation(reservations);
             if let Some((reservation, range)) = reservation.clone() {
@@ -190,8 +210,24 @@ impl Place {
         }
     }
 
+    /// The reserved keys that the request at `rank` must leave to this one.
+    pub(super) fn keys_ahead_of(&self, rank: Rank) -> &[Bytes] {
+        match &self.reservation {
+            Some((reservation, range)) if self.rank != rank && *reservation < Reservation::Waits(rank) => {
+                &self.writer.keys[range.clone()]
+            }
+            _ => &[],
+        }
+    }
+
     /// Whether another request has locked one of the keys, or has a better reservation of one.
     pub(super) fn is_blocked(&mut self, store: &Store, reservations: &Reservations) -> bool {
+        if self.scope_wait.is_behind_keys
+            || reservations.scopes.blocks(store, &self.writer, self.rank, false)
+            || self.writer.meets_locked_scope(store)
+        {
+            return true;
+        }
         let found = (self.blocked_at..self.writer.keys.len()).chain(0..self.blocked_at).find(|at| {
             let key = &self.writer.keys[*at];
             (reservations.blocks(key, self.rank) || store.locks().is_locked(key))

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::scopes::ScopeReservations;
+
 /// The most keys that renewals may add to all turns. Each takes about 16 bytes.
 const ADDED_KEYS_MAX: usize = 2_000_000;
 
@@ -25,6 +27,7 @@ pub(super) struct Reservations {
     queued: BTreeSet<(u64, Reservation)>,
     /// The keys that renewals have added to each granted turn.
     added: BTreeMap<Rank, BTreeSet<u64>>,
+    pub(super) scopes: ScopeReservations,
 }
 
 impl Reservations {

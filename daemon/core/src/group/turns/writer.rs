@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::SessionId;
+use haystack_wire::message::caches::Scope;
 use haystack_wire::message::client::BorrowedWrite;
 use haystack_wire::message::data::{Call, TransactionId};
 use haystack_wire::message::large::LargeCall;
 use smallvec::{SmallVec, smallvec};
 
+use crate::mutation::mutate;
 use crate::store::Store;
 
 /// The identity of a request, which all its attempts share.
@@ -21,30 +23,43 @@ pub(super) enum WriterId {
     Write(SessionId, u64),
     /// A large commit's `Stage`, with the number of its first part.
     Stage(SessionId, u32),
+    /// A flush, with its sequence number.
+    Flush(SessionId, u64),
 }
 
-/// A request, with the keys of this partition that it needs.
+/// A request, with the keys and scopes of this partition that it needs.
 #[derive(Debug)]
 pub(in crate::group) struct Writer {
     pub(super) id: WriterId,
     pub(super) keys: SmallVec<[Bytes; 1]>,
+    pub(super) scopes: Vec<Scope>,
 }
 
 impl Writer {
-    /// Decodes a plain write, an `Execute`, a `Prepare` or a `Stage`. Other commands never wait.
+    pub(super) fn of_keys(id: WriterId, keys: impl IntoIterator<Item = Bytes>) -> Self {
+        Self { id, keys: keys.into_iter().collect(), scopes: Vec::new() }
+    }
+
+    pub(in crate::group) fn of_turn(turn: u64, keys: Vec<Bytes>, scopes: Vec<Scope>) -> Self {
+        Self { id: WriterId::Turn(turn), keys: keys.into(), scopes }
+    }
+
+    /// Decodes a plain write, an `Execute`, a `Prepare`, a `Stage` or a flush. Other commands never wait.
+    ///
+    /// A held scope stops only these commands and additions. The others write only keys that are locked, expire or are
+    /// evicted, and a new kind of write must be added here.
     pub(in crate::group) fn of(command: &Bytes) -> Option<Self> {
         if let Some(write) = BorrowedWrite::of(command) {
             let keys = smallvec![command.slice_ref(write.change.key())];
-            return Some(Self { id: WriterId::Write(write.session, write.seq), keys });
+            return Some(Self { id: WriterId::Write(write.session, write.seq), keys, scopes: Vec::new() });
         }
         if LargeCall::is_stage(command) {
             return Self::of_stage(command);
         }
         match decode_whole(command, "call").ok()? {
-            Call::Prepare { id, keys, .. } => Some(Self {
-                id: WriterId::Prepare(id),
-                keys: keys.into_iter().map(|wanted| wanted.key).collect(),
-            }),
+            Call::Prepare { id, keys, .. } => {
+                Some(Self::of_keys(WriterId::Prepare(id), keys.into_iter().map(|wanted| wanted.key)))
+            }
             Call::Execute { session, seq, transaction, remote, .. }
             | Call::ExecuteFor { session, seq, transaction, remote, .. } => {
                 let mut keys: BTreeSet<&Bytes> = transaction.keys().map(|(key, _)| key).collect();
@@ -55,7 +70,10 @@ impl Writer {
                 if let Some((key, ..)) = transaction.post() {
                     keys.remove(key);
                 }
-                Some(Self { id: WriterId::Write(session, seq), keys: keys.into_iter().cloned().collect() })
+                Some(Self::of_keys(WriterId::Write(session, seq), keys.into_iter().cloned()))
+            }
+            Call::Flush { session, seq, flush, .. } => {
+                Some(Self { id: WriterId::Flush(session, seq), keys: SmallVec::new(), scopes: flush.scopes })
             }
             _ => None,
         }
@@ -66,10 +84,7 @@ impl Writer {
         let LargeCall::Stage { id, parts, .. } = LargeCall::of(command)? else { return None };
         let pieces = parts.iter().flat_map(|part| &part.pieces).filter(|piece| piece.step.locks());
         let keys: BTreeSet<&Bytes> = pieces.map(|piece| &piece.key).collect();
-        Some(Self {
-            id: WriterId::Stage(id.session, parts.first()?.number),
-            keys: keys.into_iter().cloned().collect(),
-        })
+        Some(Self::of_keys(WriterId::Stage(id.session, parts.first()?.number), keys.into_iter().cloned()))
     }
 
     /// Whether the request takes unlocked keys whoever has reserved them. A `Stage` must, since the reservation may be
@@ -80,7 +95,21 @@ impl Writer {
 
     /// Copies the keys, so that a long wait does not keep a receive buffer alive.
     pub(super) fn detached(&self) -> Self {
-        Self { id: self.id, keys: self.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect() }
+        let mut scopes = self.scopes.clone();
+        scopes.iter_mut().for_each(|scope| scope.prefix = Bytes::copy_from_slice(&scope.prefix));
+        Self { id: self.id, keys: self.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect(), scopes }
+    }
+
+    /// The memory of the keys and scopes.
+    pub(super) fn bytes(&self) -> usize {
+        let scopes = self.scopes.iter().map(|scope| size_of::<Scope>() + scope.prefix.len());
+        self.keys.iter().map(Bytes::len).chain(scopes).sum()
+    }
+
+    /// Whether a key in the request's scopes is locked.
+    pub(super) fn meets_locked_scope(&self, store: &Store) -> bool {
+        mutate!(store.limits(), ScopeIgnoresLocks if matches!(self.id, WriterId::Turn(_)) => return false);
+        !self.scopes.is_empty() && store.locks().first_in(&self.scopes).is_some()
     }
 
     /// Whether this is a repeated `Prepare`, or a `Stage`, whose transaction has already locked `key`.
@@ -90,7 +119,7 @@ impl Writer {
             WriterId::Stage(commit, _) => {
                 store.large_commits().holder_of(key).is_some_and(|id| id.session == commit)
             }
-            WriterId::Turn(_) | WriterId::Write(..) => false,
+            WriterId::Turn(_) | WriterId::Write(..) | WriterId::Flush(..) => false,
         }
     }
 }

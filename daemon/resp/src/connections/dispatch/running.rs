@@ -276,14 +276,14 @@ impl Connection {
         }
     }
 
-    /// Repeats a `KEYS` command in the bulk lane, as if it were in a transaction.
+    /// Repeats a `KEYS` command in the bulk lane.
     fn list_in_bulk(&mut self, shared: &mut Shared, pattern: Bytes) {
         let Some(user) = &self.session.user else { return };
         let words = vec!["keys".into(), pattern];
         let prefixes = user.prefixes.clone();
         let listing = Listing { words, database: self.session.database, prefixes };
         let mut unit = self.unit(vec![Step::Op(Op::List(Box::new(listing)))]);
-        unit.make_bulk();
+        unit.make_bulk().is_walk = true;
         self.running_bytes = 0;
         self.start(shared, Work::Unit(unit, Form::Single));
     }

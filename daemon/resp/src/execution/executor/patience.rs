@@ -8,19 +8,17 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use haystack_client_core::data::{Answer, Request};
+use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
-use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::message::data::Response;
-use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::slot::slot_of;
 use haystack_wire::sorted::SortedMap;
 
 use super::Executor;
 use super::states::State;
 use crate::execution::backend::{Backend, Outcome, Owner};
+use crate::execution::bulk_wait::WAIT_MAX;
 use crate::execution::unit::Unit;
 
 /// A unit is late after its time divided by this.
@@ -28,8 +26,6 @@ const LATE_SHARE: u32 = 4;
 const INQUIRY_PERIOD: Duration = Duration::from_millis(200);
 /// How long an answer counts.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
-/// The longest time for which a unit waits.
-const WAIT_MAX: Duration = Duration::from_secs(150);
 
 /// What the leaders have said about bulk work.
 #[derive(Debug, Default)]
@@ -116,9 +112,7 @@ impl Executor {
         }
         for (group, slot) in partitions {
             self.activity.next_inquiry = now + INQUIRY_PERIOD;
-            // The tag of a slot's claims is a key in that slot.
-            let inquiry = KeyRequest::Progress(Bytes::copy_from_slice(&claims_tag(slot)));
-            backend.submit(Owner::Inquiry(group), Request::from(inquiry), now + ANSWER_TIME);
+            backend.inquire(Owner::Inquiry(group), slot, now + ANSWER_TIME);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What a job does differently in the bulk lane: its turn and its commit (docs/internals/redis.md#the-bulk-lane).
 
-use haystack_client_core::data::{Answer, LargeCommit, Request};
+use haystack_client_core::data::{Answer, LargeCommit, Request, ScopedCommit};
 use haystack_commands::limits::{Limits, Policy};
 use haystack_commands::protocol::Limit;
 use haystack_wire::codec::Encode as _;
@@ -93,6 +93,7 @@ impl Job {
     /// A renewable turn may share keys with another. Only large commits ignore turns, so that one of the two succeeds.
     pub(super) fn needs_large_commit(&self, transaction: &Transaction) -> bool {
         self.turn.is_held()
+            || !self.scopes.is_empty()
             || self.evaluation.view.needs_large_commit()
             || !fits_bulk_entry(transaction, &self.inputs.limits)
     }
@@ -109,8 +110,14 @@ impl Job {
         let cuts = self.evaluation.view.cuts();
         let is_draining = !cuts.is_empty() || transaction.then.iter().any(|op| self.inputs.is_drained_by(op));
         let commit = LargeCommit { transaction, cuts, absences: self.absences(), is_draining };
-        let owner = Owner::Part(Reader::Job(self.id), 0);
-        cx.backend.submit(owner, Request::Large(Box::new(commit)), self.deadline);
+        let request = match self.turn.id {
+            _ if self.scopes.is_empty() => Request::Large(Box::new(commit)),
+            Some(turn) => {
+                Request::Scoped(Box::new(ScopedCommit { commit, turn, checks: self.scopes.checks(turn) }))
+            }
+            None => return self.take_turn(cx),
+        };
+        cx.backend.submit(Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
         self.phase = Phase::Committing;
         Progress::Waits
     }

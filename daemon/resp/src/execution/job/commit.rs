@@ -114,12 +114,15 @@ impl Job {
         let is_silent =
             self.units.iter().all(Unit::must_park) && self.evaluation.results.len() == self.units.len();
         if then.is_empty() && !publishes {
-            if self.attempt.is_atomic || is_silent {
+            if !self.scopes.is_empty() && self.unisolated().next().is_none() {
+                return self.check_scopes(cx);
+            }
+            if self.scopes.is_empty() && (self.attempt.is_atomic || is_silent) {
                 return Ok(Progress::Done);
             }
             // Behind predecessors, a commit of the conditions alone validates the reads, and lets the next job start.
             if !self.attempt.link.has_predecessors() {
-                let wants = Wants::versions_of(self.inputs.seen.keys());
+                let wants = Wants::versions_of(self.unisolated().map(|(key, _)| key));
                 return Ok(self.begin_round(cx, Mode::Confirmed, wants, Purpose::Validate));
             }
             mutate!(cx.backend, ChainAnswersEarly => return Ok(Progress::Done));
@@ -127,12 +130,17 @@ impl Job {
         if !self.policy().commits_in_parts && !fits_entry(&then, &self.inputs.limits) {
             return Err(Failure::too_large(&self.inputs.limits));
         }
-        let conditions = self.inputs.conditions();
+        let conditions = self.conditions(&then);
         mutate!(cx.backend, TurnReplacesValidation => let conditions = self.omit_during_turn(conditions));
         mutate!(cx.backend, DiscoveredKeyUnchecked => let conditions = self.omit_discovered(conditions));
         mutate!(cx.backend, ChainVersionUnchecked => let conditions = Self::omit_chained(conditions));
         let transaction = Transaction { conditions, then, otherwise: Vec::new() };
         if publishes { self.commit_and_post(cx, transaction) } else { self.submit(cx, transaction) }
+    }
+
+    /// The keys that were read outside the job's scopes.
+    fn unisolated(&self) -> impl Iterator<Item = (&Bytes, &Seen)> {
+        self.inputs.seen.iter().filter(|(key, _)| !self.scopes.covers(key))
     }
 
     fn commit_and_post(&mut self, cx: &mut Context<'_>, mut transaction: Transaction) -> JobResult {
@@ -274,14 +282,14 @@ impl Job {
     }
 
     pub(super) fn on_validated(&mut self, cx: &mut Context<'_>, round: &Round) -> JobResult {
-        if !self.note_changes(cx, round) {
-            Ok(Progress::Done)
+        if !Self::note_changes(cx, self.unisolated(), round) {
+            self.check_scopes(cx)
         } else if (self.policy().commits_in_parts || self.turn.is_held() && self.absences().is_empty())
-            && self.inputs.seen.values().map(Seen::version).eq(round.seen.iter().map(Seen::version))
+            && self.unisolated().map(|(_, seen)| seen.version()).eq(round.seen.iter().map(Seen::version))
         {
             // An absent key appears changed if it shares a bucket with a deleted one, even during a turn. A commit tests
             // it under a lock, but cannot tell whether a watched key was set and deleted again.
-            let test = Transaction { conditions: self.inputs.conditions(), ..Transaction::default() };
+            let test = Transaction { conditions: self.conditions(&[]), ..Transaction::default() };
             if self.policy().commits_in_parts {
                 Ok(self.submit_large(cx, test))
             } else {

@@ -110,7 +110,8 @@ impl Job {
         self.attempt.is_atomic &= needs.keys().all(|key| self.inputs.needs.contains_key(key))
             || mutated!(cx.backend, SupplyUnvalidated);
         self.note_first_missed(&needs);
-        self.inputs.supplement(&Misses { needs, ..Misses::default() }, round.seen);
+        self.inputs
+            .supplement(&Misses { needs, ..Misses::default() }, round.seen, |key| self.scopes.covers(key));
         self.evaluation.view.take_supply(supply.clone());
         self.phase = Phase::Supplied(supply);
         self.attempt.supplies += 1;

@@ -135,8 +135,13 @@ impl Inputs {
         view
     }
 
-    /// Adds the read of an evaluation's misses.
-    pub(super) fn supplement(&mut self, misses: &Misses, read: Vec<Seen>) -> Supplement {
+    /// Adds the read of an evaluation's misses. A key that `is_isolated` can only have expired, which is no conflict.
+    pub(super) fn supplement(
+        &mut self,
+        misses: &Misses,
+        read: Vec<Seen>,
+        is_isolated: impl Fn(&[u8]) -> bool,
+    ) -> Supplement {
         let mut is_confirmed = !misses.has_interrupted;
         let mut changed = None;
         let mut added = Vec::new();
@@ -151,7 +156,10 @@ impl Inputs {
             let had_value = need.value;
             need.merge_value(missed);
             need.selects.extend(missed.selects.get(&Select::Preview).map(|ahead| (Select::Preview, *ahead)));
-            if old.version() != new.version() {
+            if old.item.is_some() && new.item.is_none() && is_isolated(key) {
+                is_confirmed = false;
+                *old = new;
+            } else if old.version() != new.version() {
                 changed = Some(key.clone());
             } else if let (Some(stored), Some(more)) = (&mut old.collection, new.collection) {
                 is_confirmed &= missed.selects.keys().all(|select| more.lacks(select));

@@ -1,14 +1,15 @@
 //! Reads the listings that a job's pass has missed, one request at a time.
 //!
-//! Partitions have no version for their set of keys, so a commit does not validate a listing. After a conflict the job
-//! keeps its listings, since new ones could bring keys that its turn does not cover, and conflict again. It repeats them
-//! only if a declared key has changed.
+//! A turn on [scopes](super::scopes) keeps the listings valid. Below the feature level of scopes, nothing does. After a
+//! conflict the job then keeps its listings, since new ones could bring keys that its turn does not cover, and conflict
+//! again. It repeats them only if a declared key has changed.
 
 use std::collections::BTreeSet;
 
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Reply, SYNTAX, lowercase};
 use haystack_commands::view::{Listed, Listing, Listings};
+use haystack_wire::message::caches::Scope;
 
 use crate::execution::backend::{Backend, Failure};
 use crate::execution::cursors::Cursors;
@@ -90,7 +91,7 @@ impl Lister {
     }
 
     async fn read(&self, io: &Io, listing: &Listing) -> Result<Listed, Failure> {
-        let mut walk = match self.walk(listing) {
+        let mut walk = match walk(listing, &self.cursors, self.may_have_claims) {
             Ok(walk) => walk.with_bytes_max(self.bytes_max),
             Err(error) => return listed(&error),
         };
@@ -99,19 +100,23 @@ impl Lister {
         self.status.write().bytes = 0;
         listed(&walk.finish(&mut self.cursors.write()))
     }
+}
 
-    /// The words are checked again, since they may come from an untrusted interpreter.
-    fn walk(&self, Listing { words, database, prefixes }: &Listing) -> Result<Walk, Reply> {
-        let keyspace = Keyspace::new([*database].into_iter(), prefixes);
-        let (name, arguments) = words.split_first().ok_or(SYNTAX)?;
-        match (&*lowercase(name), arguments) {
-            (b"dbsize", []) => Walk::new(Goal::Count, keyspace, None),
-            (b"flushdb", []) => Walk::flush(Goal::List, keyspace, self.may_have_claims),
-            (b"keys", [pattern]) => Walk::new(Goal::List, keyspace, Some(pattern.clone())),
-            (b"scan", [_, ..]) => {
-                Ok(Walk::scan(words, keyspace, &self.cursors.read())?.with_count_min(PAGE_KEYS_MIN))
-            }
-            _ => Err(SYNTAX),
-        }
+/// The scopes that a listing reads. One with invalid words has none.
+pub(super) fn scopes_of(backend: &Backend, listing: &Listing) -> Vec<Scope> {
+    walk(listing, &backend.cursors, false).map(|walk| walk.keyspace.scopes()).unwrap_or_default()
+}
+
+/// The words are checked again, since they may come from an untrusted interpreter.
+fn walk(listing: &Listing, cursors: &Locked<Cursors>, may_have_claims: bool) -> Result<Walk, Reply> {
+    let Listing { words, database, prefixes } = listing;
+    let keyspace = Keyspace::new([*database].into_iter(), prefixes);
+    let (name, arguments) = words.split_first().ok_or(SYNTAX)?;
+    match (&*lowercase(name), arguments) {
+        (b"dbsize", []) => Walk::new(Goal::Count, keyspace, None),
+        (b"flushdb", []) => Walk::flush(Goal::List, keyspace, may_have_claims),
+        (b"keys", [pattern]) => Walk::new(Goal::List, keyspace, Some(pattern.clone())),
+        (b"scan", [_, ..]) => Ok(Walk::scan(words, keyspace, &cursors.read())?.with_count_min(PAGE_KEYS_MIN)),
+        _ => Err(SYNTAX),
     }
 }

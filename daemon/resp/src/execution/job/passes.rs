@@ -184,6 +184,8 @@ impl Job {
             self.read_missed(cx)
         } else if self.units.iter().any(|unit| !unit.uncertain_keys.is_empty()) {
             Err(Failure::Unsettled)
+        } else if self.lacks_scopes(cx, &listings)? {
+            Ok(self.take_turn(cx))
         } else {
             self.attempt.is_atomic &= self.inputs.needs.is_empty();
             let earlier = self.inputs.listings.clone();
@@ -290,7 +292,9 @@ impl Job {
         if self.attempt.is_pinned {
             wants.pin(|key| self.inputs.pinning_of(key));
         }
-        self.begin_round(cx, Mode::Peek, wants, Purpose::Supplement)
+        // Nothing would expose a stale read in a scope.
+        let mode = if self.scopes.is_empty() { Mode::Peek } else { Mode::Confirmed };
+        self.begin_round(cx, mode, wants, Purpose::Supplement)
     }
 
     /// Continues with the state that was read for each missed key.
@@ -305,7 +309,7 @@ impl Job {
             // The view shares the rows read so far, which would have to be copied before more are added.
             self.evaluation.view = Default::default();
         }
-        match self.inputs.supplement(&misses, read) {
+        match self.inputs.supplement(&misses, read, |key| self.scopes.covers(key)) {
             Supplement::Confirms => self.conclude(cx),
             Supplement::Extends => {
                 mutate!(cx.backend, GuessCommitted => if !misses.has_interrupted { return self.conclude(cx) });

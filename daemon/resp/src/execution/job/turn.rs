@@ -1,12 +1,12 @@
-//! A job's turn on its keys (docs/internals/partitions.md#turns). Safety never depends on it.
+//! A job's turn on its keys (docs/internals/partitions.md#turns). Safety depends on it only for [scopes](super::scopes).
 //!
 //! A job commits on condition that the keys which it has read are unchanged, so it could lose to other writers forever. A
 //! *turn* reserves the keys at their leaders from the read to the commit. Turns are not logged, and a change of leader or
 //! view drops them. A lost turn costs only a retry.
 //!
 //! The request `Take` reserves and reads the keys, and other writes to them wait. Reads, fences, `Finish`, `Recover`,
-//! large commits and expiry ignore turns. A *renewable* turn, which the bulk lane uses, lasts longer and can gain keys.
-//! `wire/src/message/turn.rs` defines the requests.
+//! large commits and expiry ignore turns on keys. A *renewable* turn, which the bulk lane uses, lasts longer and can gain
+//! keys. `wire/src/message/turn.rs` defines the requests.
 //!
 //! At the leader, plain writes, `Execute`, `Prepare` and `Take` share one queue (`daemon/core/src/group/turns.rs`), and
 //! get each key in order of arrival. A request that is refused as `Overloaded` keeps its place for its keys if it is
@@ -28,8 +28,6 @@ use haystack_wire::message::fetch::{Hold, KeyRequest, Selector};
 use super::Context;
 
 const RENEWAL_PERIOD: Duration = Duration::from_millis(500);
-/// A job gives up its turn if a read gets no answer for this long. The read may wait for a writer that waits for the turn.
-const STALLED_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(in crate::execution) struct Turn {
@@ -55,10 +53,10 @@ impl Turn {
     }
 
     /// Whether a renewable turn may be part of a deadlock.
-    pub(super) fn has_stalled(&mut self, now: Instant, is_reading: bool) -> bool {
+    pub(super) fn has_stalled(&mut self, now: Instant, is_reading: bool, patience: Duration) -> bool {
         let is_waiting = is_reading && self.is_held() && !self.granted.is_empty();
         self.silent_since = self.silent_since.or(Some(now)).filter(|_| is_waiting);
-        self.silent_since.is_some_and(|since| since + STALLED_TIME <= now)
+        self.silent_since.is_some_and(|since| since + patience <= now)
     }
 
     /// Renews a renewable turn if that is due. A turn outlasts several lost renewals.

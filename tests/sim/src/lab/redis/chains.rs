@@ -18,7 +18,7 @@ use crate::lab::{self, keep_links, split};
 use crate::phases::workloads::await_gateways;
 use crate::redis::connection::{Connection, command, script};
 use crate::redis::replies::{is_unavailable, number};
-use crate::scenario::{MICROS, MILLIS, SECONDS};
+use crate::scenario::{MICROS, MILLIS, SECONDS, Scenario};
 
 const ROUND_TRIP: u64 = 20 * MILLIS;
 const CLIENTS: usize = 9;
@@ -57,9 +57,9 @@ struct Chain {
     replies: Rc<RefCell<Replies>>,
 }
 
-fn start(seed: u64, memory_limit: Option<u64>, mutations: Mutations) -> Result<Cluster, Violation> {
+fn start(seed: u64, mutations: Mutations, adjust: impl FnOnce(&mut Scenario)) -> Result<Cluster, Violation> {
     let mut scenario = scenario(seed, 1, mutations);
-    scenario.memory_limit = memory_limit;
+    adjust(&mut scenario);
     scenario.network.link_delay = (Duration::from_micros(10), Duration::from_micros(100));
     let mut sim = lab::start(seed, scenario, mutations)?;
     separate(&mut sim, ROUND_TRIP);
@@ -106,7 +106,12 @@ impl Chain {
         has_faults: bool,
         mutations: Mutations,
     ) -> Result<Self, Violation> {
-        let mut sim = start(seed, None, mutations)?;
+        let mut sim = start(seed, mutations, |scenario| {
+            // With scopes, a listing leaves the chain for the bulk lane.
+            if sources == LISTINGS {
+                scenario.previous_release = [0].into();
+            }
+        })?;
         let replies = Rc::new(RefCell::new(Replies { has_faults, ..Replies::default() }));
         for client in 0..CLIENTS {
             let replies = Rc::clone(&replies);
@@ -232,7 +237,7 @@ pub(crate) fn a_split_in_a_chain(seed: u64, mutations: Mutations) -> Check {
 /// Until its predecessors are applied, a chained commit seems to change nothing. It must still respect the memory limit.
 pub(crate) fn a_chain_into_a_full_store(seed: u64, mutations: Mutations) -> Check {
     const LIMIT: u64 = 128 << 10;
-    let mut sim = start(seed, Some(LIMIT), mutations)?;
+    let mut sim = start(seed, mutations, |scenario| scenario.memory_limit = Some(LIMIT))?;
     let leader = sim.world.leading_host();
     for _ in 0..CLIENTS {
         connect(&mut sim, leader, |mut io| async move {

@@ -4,15 +4,18 @@ use haystack_wire::message::large::{Expected, FIRST_PLAIN_PART, LARGE_SEQ, Large
 
 use super::*;
 
+pub(super) fn stage(names: &str) -> LargeCall {
+    let part = |(number, key)| Part {
+        number,
+        pieces: vec![Piece { key, expected: Expected::Any, step: Step::Keep, is_last: true }],
+    };
+    let parts = (FIRST_PLAIN_PART..).zip(keys(names)).map(part).collect();
+    LargeCall::Stage { id: transaction_id(LARGE_SEQ), growth: 0, is_draining: false, parts }
+}
+
 impl Leader {
     fn stage(&mut self, names: &str) -> u64 {
-        let part = |(number, key)| Part {
-            number,
-            pieces: vec![Piece { key, expected: Expected::Any, step: Step::Keep, is_last: true }],
-        };
-        let parts = (FIRST_PLAIN_PART..).zip(keys(names)).map(part).collect();
-        let call = LargeCall::Stage { id: transaction_id(LARGE_SEQ), growth: 0, is_draining: false, parts };
-        let id = self.submit(call.to_command());
+        let id = self.submit(stage(names).to_command());
         self.settle();
         id
     }

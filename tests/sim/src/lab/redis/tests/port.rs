@@ -27,6 +27,7 @@ mod full;
 mod groups;
 mod inspection;
 mod limits;
+mod listings;
 mod long_reads;
 mod majority;
 mod monitor;

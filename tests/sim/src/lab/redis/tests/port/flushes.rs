@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use haystack_kit::LinkFault;
 use haystack_wire::named_lock;
 
 use super::*;
@@ -77,6 +78,34 @@ fn steady_transactions_across_partitions_do_not_starve_a_flush() {
             }
         }
     });
+}
+
+#[test]
+fn a_flush_outwaits_a_large_write_without_delaying_small_ones() {
+    let store = Settings { partitions: 2, ..Settings::default() }.start();
+    let [mut loader, mut flusher, mut writer] = [0, 1, 2].map(|daemon| store.raw(daemon));
+    load(&mut flusher, "MSET", "old# 1", 100);
+    TAGS.iter().for_each(|tag| store.lead(tag, 1));
+    // Small parts and a slow link make the write outlast the timeout of the flush.
+    store.with_gateway(0, |driver| {
+        driver.threads.gateways().for_each(|it| it.client().set_part_size(40, 64 << 10))
+    });
+    store.with_cluster(|sim| {
+        let gateway = sim.world.gateway_hosts().start;
+        sim.world.daemons().for_each(|to| sim.world.net.inject(gateway, to, LinkFault::Slow(250 * MILLIS)));
+    });
+    let pairs = each(4200, &format!("new# {}", "v".repeat(512)));
+    loader.send(&encode(&Vec::from_iter(["MSET"].into_iter().chain(pairs.split_whitespace()))));
+    store.until("locks", || store.inspect(|world| world.stores().any(|it| it.locks().count() > 100)));
+    let start = store.now();
+    send(&mut flusher, "FLUSHDB");
+    store.pass(200 * MILLIS);
+    check(&mut writer, "MSET {a} 1 {b} 1 {c} 1 {d} 1", "+OK");
+    assert!(store.now() - start < SECONDS);
+    assert_eq!(read(&mut flusher), "+OK");
+    assert!(store.now() - start > 4 * SECONDS, "the write was too quick: {}", store.now() - start);
+    assert_eq!(read(&mut loader), "+OK");
+    check(&mut flusher, "KEYS old*", "*0");
 }
 
 #[test]

@@ -1,0 +1,125 @@
+//! Turns on scopes, and flushes, in the queue of writers.
+
+use haystack_wire::database::Database;
+use haystack_wire::message::caches::Scope;
+use haystack_wire::message::flush::Flush;
+use haystack_wire::message::large::{LARGE_SEQ, LargeCall, LargeReply, Share};
+use haystack_wire::message::scope::{ScopeRequest, Step};
+
+use super::large::stage;
+use super::*;
+
+impl Leader {
+    fn send_command(&mut self, command: Bytes) -> u64 {
+        let id = self.submit(command);
+        self.settle();
+        id
+    }
+
+    fn send_step(&mut self, turn: u64, step: Step) -> u64 {
+        self.send_command(ScopeRequest { turn, slots: self.store().slots(), step }.to_command())
+    }
+
+    fn take_scope(&mut self, turn: u64, prefix: &'static str) -> u64 {
+        let mut scope = Scope::of(Database::default());
+        scope.prefix = prefix.into();
+        self.send_step(turn, Step::Take { scopes: vec![scope], keys: Vec::new() })
+    }
+
+    /// The position in the answer to a request about scopes, unless the turn has ended.
+    fn position(&self, id: u64) -> Option<LogIndex> {
+        match &self.outcomes[&id] {
+            Outcome::Response(response) if let Response::Observed { at, .. } = **response => Some(at),
+            outcome => {
+                assert_eq!(*outcome, Response::HistoryLost.into());
+                None
+            }
+        }
+    }
+
+    fn has_lasted(&mut self, turn: u64, since: LogIndex) -> bool {
+        let check = self.send_step(turn, Step::Check { since });
+        self.position(check).is_some()
+    }
+
+    fn flush_all(&mut self, seq: u64) -> u64 {
+        let flush = Flush::new(Slot(0), [(Database::default(), Bytes::new())]).unwrap();
+        self.send(&Call::Flush { session: self.session, seq, ack_below: 1, flush })
+    }
+}
+
+#[test]
+fn a_held_scope_stops_every_kind_of_write_in_it_and_no_other() {
+    let mut leader = Leader::new();
+    let take = leader.take_scope(1, "a");
+    let since = leader.position(take).unwrap();
+    let stopped = [
+        leader.send(&leader.put(1, "ax")),
+        leader.send(&leader.increment(2, "a")),
+        leader.flush_all(3),
+        leader.send(&prepare(1, "a")),
+        leader.send_command(stage("a").to_command()),
+        leader.take_scope(2, ""),
+    ];
+    assert!(leader.serves(&leader.put(4, "b")));
+    assert!(stopped.iter().all(|id| leader.waits(*id)) && leader.has_lasted(1, since));
+    leader.send(&release(1));
+    assert!(stopped[..4].iter().all(|id| leader.is_served(*id)) && !leader.has_lasted(1, since));
+}
+
+#[test]
+fn a_scope_is_granted_after_earlier_locks_and_before_later_writes() {
+    let mut leader = Leader::new();
+    assert!(leader.serves(&prepare(1, "a")));
+    let take = leader.take_scope(1, "");
+    let later = leader.send(&leader.put(1, "b"));
+    assert!(leader.waits(take) && leader.waits(later) && leader.serves(&prepare(1, "a")));
+    leader.send(&finish(1, "a"));
+    let next = leader.take_scope(2, "");
+    assert!(leader.is_served(take) && leader.waits(later));
+    leader.send(&release(1));
+    assert!(leader.is_served(later) && leader.is_served(next));
+}
+
+#[test]
+fn a_turn_that_a_delayed_request_has_got_again_fails_its_check() {
+    let mut leader = Leader::new();
+    let take = leader.take_scope(1, "a");
+    let since = leader.position(take).unwrap();
+    leader.pass(20_000);
+    assert!(leader.serves(&leader.put(1, "a")));
+    let copy = leader.take_scope(1, "a");
+    assert!(leader.position(copy).is_some() && !leader.has_lasted(1, since));
+}
+
+#[test]
+fn the_commit_of_a_turn_enters_its_scope_and_does_not_wait_for_another() {
+    let mut leader = Leader::new();
+    let take = leader.take_scope(1, "a");
+    leader.take_scope(2, "b");
+    let [foreign, own] =
+        ["b", "a"].map(|key| leader.send_command(Envelope::wrap(in_turn(1), &stage(key).to_command())));
+    assert_eq!(leader.outcomes[&foreign], LargeReply::Locked(None).into());
+    assert!(leader.is_served(own) && leader.store().locks().is_locked(b"a"));
+    assert!(leader.has_lasted(1, leader.position(take).unwrap()));
+}
+
+#[test]
+fn a_flush_behind_a_large_commit_stops_only_other_large_commits() {
+    let mut leader = Leader::new();
+    leader.send_command(stage("a").to_command());
+    let flush = leader.flush_all(1);
+    let LargeCall::Stage { mut id, parts, .. } = stage("c") else { unreachable!("it is a stage") };
+    id.session.index = LogIndex(2);
+    let other =
+        leader.send_command(LargeCall::Stage { id, growth: 0, is_draining: false, parts }.to_command());
+    let next_part = leader.send_command(stage("ab").to_command());
+    assert!(leader.is_served(next_part) && leader.serves(&prepare(1, "d")));
+    leader.send(&finish(1, "d"));
+    assert!(leader.waits(flush) && leader.waits(other));
+    let share = Share { slots: leader.store().slots(), below: LogIndex::ZERO };
+    leader.send_command(
+        LargeCall::Slice { id: transaction_id(LARGE_SEQ), share, work: 100, serial: 0 }.to_command(),
+    );
+    assert!(leader.is_served(flush) && leader.is_served(other));
+}

@@ -1,0 +1,368 @@
+//! Makes a unit's listings take effect at the same instant as its reads and writes.
+//!
+//! The set of keys has no version that a commit could test. A job that lists therefore moves to the bulk lane, and keeps
+//! other writers out of its *scopes*: a database and the literal prefix of each pattern.
+//!
+//! 1. The job takes a turn on its scopes and known keys, one partition after another in slot order. Each leader grants it
+//!    once the earlier writes are applied and the scopes have no locks (daemon/core/src/group/turns/scopes.rs).
+//! 2. The job lists, reads and evaluates. If it needs another scope, or a busy key outside its turn, it starts again.
+//! 3. It stages a large commit, which tests and locks its keys. An ordinary commit would not do, since its home takes no
+//!    locks. A job without writes reads its keys again instead.
+//! 4. Each leader confirms with a majority that the turn has lasted since its grant. A timeout, a new leader or a new view
+//!    ends a turn.
+//! 5. If all confirm, the commit is decided. Otherwise the job starts again.
+//!
+//! The instant lies between steps 3 and 4. Listing twice would be no substitute, since a key that moves between partitions
+//! can evade both rounds.
+//!
+//! Keys still expire and are evicted during a turn. One that the job has seen counts as present, so the keys in its scopes
+//! that it only reads or deletes need no test, and their expiry cannot starve it.
+//!
+//! A job that keeps starting again widens its scopes, in the end to all databases. Nothing then lies outside its turn.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use haystack_client_core::data::{Answer, Request};
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::Limit;
+use haystack_commands::view::{Listing, Listings};
+use haystack_instrument::mutated;
+use haystack_wire::claims::claims_tag;
+use haystack_wire::database::Database;
+use haystack_wire::ids::LogIndex;
+use haystack_wire::level::Feature;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::caches::Scope;
+use haystack_wire::message::data::{Action, Condition, Op, Pattern, Response, Wanted};
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::rows::Base;
+use haystack_wire::message::scope::{KEYS_MAX, SCOPES_MAX, ScopeRequest, Step, contains, covers};
+use haystack_wire::slot::slot_of;
+
+use super::evaluation::Evaluation;
+use super::lister::scopes_of;
+use super::{Context, Job, JobResult, Phase, Progress, is_contended};
+use crate::execution::backend::{Failure, Outcome, Owner, Reader};
+use crate::execution::bulk_wait::BulkWait;
+use crate::execution::snapshot::Mode;
+use crate::execution::task::{Call, Io, Task};
+
+/// After this many turns, a job merges its scopes in each database into their common prefix.
+const EXACT_TURNS: u32 = 2;
+/// After this many turns, it takes all databases.
+const MERGED_TURNS: u32 = 4;
+/// The most bytes of keys in one request for a turn. Further keys are reserved without waiting, when they are read.
+const KEY_BYTES_MAX: usize = 256 << 10;
+/// The most requests that a job sends to all partitions at a time.
+const IN_FLIGHT_MAX: usize = 64;
+
+/// Ends with whether the turn is intact.
+pub(in crate::execution) type ScopeTask = Task<Result<bool, Failure>>;
+
+/// A partition in which a job has asked for its turn.
+#[derive(Clone, Copy, Debug)]
+struct Visit {
+    slots: SlotRange,
+    has_scopes: bool,
+    /// The log index of the grant.
+    since: Option<LogIndex>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Scopes {
+    /// None contains another. Empty unless the job lists keys.
+    list: Vec<Scope>,
+    /// The partitions of the current turn so far.
+    visits: Locked<Vec<Visit>>,
+    /// The number of turns on scopes.
+    pub(super) turns: u32,
+}
+
+/// A key that routes a request to a partition. No transaction locks the tag of a slot's claims.
+fn key_in(slots: SlotRange) -> Bytes {
+    Bytes::copy_from_slice(&claims_tag(slots.first))
+}
+
+impl Scopes {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    pub(super) fn covers(&self, key: &[u8]) -> bool {
+        !self.is_empty() && covers(&self.list, key)
+    }
+
+    /// Adds a scope, and returns whether it has further keys.
+    fn add(&mut self, scope: Scope) -> bool {
+        let is_new = !self.list.iter().any(|own| contains(own, &scope));
+        if is_new {
+            self.list.retain(|own| !contains(&scope, own));
+            self.list.push(scope);
+        }
+        if self.list.len() > SCOPES_MAX {
+            self.merge();
+        }
+        is_new
+    }
+
+    fn merge(&mut self) {
+        self.list.sort();
+        self.list.dedup_by(|later, first| {
+            let is_merged = later.database == first.database;
+            if is_merged {
+                let common = first.prefix.iter().zip(&later.prefix).take_while(|(a, b)| a == b).count();
+                first.prefix.truncate(common);
+            }
+            is_merged
+        });
+    }
+
+    fn begin_turn(&mut self) {
+        match self.turns {
+            ..EXACT_TURNS => {}
+            EXACT_TURNS..MERGED_TURNS => self.merge(),
+            _ => self.list = Database::all().map(Scope::of).collect(),
+        }
+        self.turns += 1;
+        self.visits = Locked::default();
+    }
+
+    /// A key of each partition that may have the turn.
+    pub(super) fn visited(&self) -> Vec<Bytes> {
+        if self.is_empty() {
+            Vec::new()
+        } else {
+            self.visits.read().iter().map(|it| key_in(it.slots)).collect()
+        }
+    }
+
+    pub(super) fn checks(&self, turn: u64) -> Vec<ScopeRequest> {
+        let check = |visit: &Visit| {
+            let step = Step::Check { since: visit.since? };
+            visit.has_scopes.then_some(ScopeRequest { turn, slots: visit.slots, step })
+        };
+        self.visits.read().iter().filter_map(check).collect()
+    }
+}
+
+/// The request for each partition with scopes or keys, in slot order. Earlier keys have priority for the room in a request.
+fn plan(map: &PartitionMap, turn: u64, scopes: &[Scope], keys: Vec<Bytes>) -> Vec<ScopeRequest> {
+    let mut keys_by_slot: BTreeMap<_, (Vec<Bytes>, usize)> = BTreeMap::new();
+    for key in keys {
+        let (own, bytes) =
+            keys_by_slot.entry(map.partition_of(slot_of(&key)).map(|it| it.first)).or_default();
+        *bytes += key.len();
+        if own.len() < KEYS_MAX && *bytes <= KEY_BYTES_MAX {
+            own.push(key);
+        }
+    }
+    let requests = map.partitions.iter().filter_map(|partition| {
+        let slots = partition.slots();
+        let may_have_keys = |scope: &&Scope| {
+            let slot = Pattern::Prefix(scope.stored_prefix()).slot();
+            slot.is_none_or(|slot| (slots.first..=slots.last).contains(&slot))
+        };
+        let scopes: Vec<_> = scopes.iter().filter(may_have_keys).cloned().collect();
+        let (keys, _) = keys_by_slot.remove(&Some(slots.first)).unwrap_or_default();
+        let is_needed = !scopes.is_empty() || !keys.is_empty();
+        is_needed.then_some(ScopeRequest { turn, slots, step: Step::Take { scopes, keys } })
+    });
+    requests.collect()
+}
+
+/// The log position in an answer. `None` if the turn has ended, or the partition has split.
+fn position(outcome: Outcome) -> Result<Option<LogIndex>, Failure> {
+    match outcome {
+        Ok(Answer::Response(Response::Observed { at, .. })) => Ok(Some(at)),
+        Ok(Answer::Response(Response::HistoryLost)) | Err(Failure::Split) => Ok(None),
+        Ok(_) => Err(Failure::unexpected()),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Sends requests in parallel, and returns whether all are answered with a position.
+async fn ask_all(io: &Io, requests: Vec<Request>) -> Result<bool, Failure> {
+    for batch in requests.chunks(IN_FLIGHT_MAX) {
+        batch.iter().for_each(|request| io.send(0, Call::Request(request.clone())));
+        for _ in batch {
+            if position(io.receive().await.1)?.is_none() {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+async fn take(
+    io: Io,
+    turn: u64,
+    wanted: (Vec<Scope>, Vec<Bytes>),
+    visits: Locked<Vec<Visit>>,
+) -> Result<bool, Failure> {
+    let requests = plan(&*io.map().await?, turn, &wanted.0, wanted.1);
+    // A job that cannot succeed, because a later partition is down, must not stop the writers of the earlier ones.
+    let probe = |request: &ScopeRequest| {
+        let keys = vec![Wanted { key: key_in(request.slots), needs_value: false }];
+        Request::from(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() })
+    };
+    if !ask_all(&io, requests.iter().skip(1).map(probe).collect()).await? {
+        return Ok(false);
+    }
+    let wait = BulkWait::begin(&io);
+    for (at, request) in requests.into_iter().enumerate() {
+        let slots = request.slots;
+        let has_scopes = matches!(&request.step, Step::Take { scopes, .. } if !scopes.is_empty());
+        visits.write().push(Visit { slots, has_scopes, since: None });
+        // The repeated request keeps its place in the leader's queue.
+        let since = position(wait.call(&io, slots.first, Request::Scope(Box::new(request))).await)?;
+        visits.write()[at].since = since;
+        if since.is_none() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The keys whose stored contents a write may keep: its own, and the source of a collection that it moves.
+fn keys_built_on(Op { key, action }: &Op) -> impl Iterator<Item = &Bytes> {
+    let source = match action {
+        Action::Edit(edit) if let Base::Moved(source) = &edit.base => Some(source),
+        _ => None,
+    };
+    (*action != Action::Delete).then_some(key).into_iter().chain(source)
+}
+
+impl Job {
+    /// Whether the job must take a new turn before it reads these listings. Fails if it must move to the bulk lane.
+    pub(super) fn lacks_scopes(
+        &mut self,
+        cx: &Context<'_>,
+        listings: &BTreeSet<Listing>,
+    ) -> Result<bool, Failure> {
+        // Below this level, a leader may not know of scopes.
+        if !cx.backend.level.read().has(Feature::Scopes) || self.units[0].bulk().is_some_and(|it| it.is_walk)
+        {
+            return Ok(false);
+        }
+        if !self.policy().renews_turns {
+            return Err(Limit::ReadRounds.error(
+                "ERR the transaction or script had no effect: it lists keys, and so must run by itself; send it again",
+            ));
+        }
+        let is_first = self.scopes.is_empty();
+        let mut has_grown = false;
+        for scope in listings.iter().flat_map(|listing| scopes_of(cx.backend, listing)) {
+            has_grown |= (is_first || !mutated!(cx.backend, ListingOutsideScope)) && self.scopes.add(scope);
+        }
+        Ok(has_grown || !is_first && !self.turn.is_held())
+    }
+
+    /// Begins an attempt with a new turn. Extending the old one would break the order of slots.
+    pub(super) fn take_scopes(&mut self, cx: &mut Context<'_>) -> Progress {
+        self.release(cx);
+        self.scopes.begin_turn();
+        self.evaluation = Evaluation::default();
+        self.inputs.listings = Listings::default();
+        let turn = cx.backend.rng.below(u64::MAX);
+        self.turn.id = Some(turn);
+        self.turn.count += 1;
+        let mut keys: Vec<_> =
+            self.inputs.needs.keys().filter(|key| !self.scopes.covers(key)).cloned().collect();
+        keys.sort_by_key(|key| {
+            self.inputs.discovered.contains(key) && !is_contended(cx.contended, cx.now, key)
+        });
+        let wanted = (self.scopes.list.clone(), keys);
+        let mut task = Task::new(|io| take(io, turn, wanted, self.scopes.visits.clone()));
+        let result = self.resume(cx, &mut task, None);
+        debug_assert!(result.is_none(), "every scope has a partition");
+        self.phase = Phase::Taking(task);
+        Progress::Waits
+    }
+
+    /// Passes an answer to a task, and returns the task's result once it has ended.
+    fn resume(
+        &self,
+        cx: &mut Context<'_>,
+        task: &mut ScopeTask,
+        answer: Option<Outcome>,
+    ) -> Option<Result<bool, Failure>> {
+        let reader = Reader::Job(self.id);
+        let calls = (|tag| Owner::Part(reader, tag), self.deadline);
+        task.resume(cx.backend, calls, answer.map(|it| (0, it))).inspect(|_| cx.backend.cancel_reads(reader))
+    }
+
+    pub(super) fn on_taking(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut task: ScopeTask,
+        answer: Outcome,
+    ) -> JobResult {
+        let Some(turn) = self.turn.id else {
+            // The job has yielded its turn while it waited for memory.
+            cx.backend.cancel_reads(Reader::Job(self.id));
+            return Ok(self.take_turn(cx));
+        };
+        let result = self.resume(cx, &mut task, Some(answer)).transpose()?;
+        for visit in
+            self.scopes.visits.read().iter().filter(|it| it.since.is_some()).skip(self.turn.granted.len())
+        {
+            let key = key_in(visit.slots);
+            self.turn.granted.insert(cx.backend.partition(&key), key);
+        }
+        match result {
+            None => {
+                self.phase = Phase::Taking(task);
+                Ok(Progress::Waits)
+            }
+            Some(false) => Ok(self.take_turn(cx)),
+            Some(true) if self.inputs.needs.is_empty() => {
+                self.read_bytes = 0;
+                self.begin_evaluation(cx, Vec::new(), false)
+            }
+            Some(true) => Ok(self.read(cx, Mode::Renewable { turn })),
+        }
+    }
+
+    /// The conditions for a commit of these writes. A key in a scope can only have expired or been evicted, so it needs a
+    /// test only if a write builds on its contents.
+    pub(super) fn conditions(&self, then: &[Op]) -> Vec<Condition> {
+        let mut conditions = self.inputs.conditions();
+        if !self.scopes.is_empty() {
+            let needed: BTreeSet<_> = then.iter().flat_map(keys_built_on).collect();
+            conditions.retain(|it| !self.scopes.covers(&it.key) || needed.contains(&it.key));
+        }
+        conditions
+    }
+
+    /// Ends a job without writes, whose keys outside its scopes are validated.
+    pub(super) fn check_scopes(&mut self, cx: &mut Context<'_>) -> JobResult {
+        if self.scopes.is_empty() {
+            return Ok(Progress::Done);
+        }
+        let Some(turn) = self.turn.id else { return Ok(self.take_turn(cx)) };
+        let checks =
+            self.scopes.checks(turn).into_iter().map(|check| Request::Scope(Box::new(check))).collect();
+        self.on_checking(cx, Task::new(async move |io| ask_all(&io, checks).await), None)
+    }
+
+    pub(super) fn on_checking(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut task: ScopeTask,
+        answer: Option<Outcome>,
+    ) -> JobResult {
+        Ok(match self.resume(cx, &mut task, answer).transpose()? {
+            None => {
+                self.phase = Phase::Checking(task);
+                Progress::Waits
+            }
+            Some(true) => Progress::Done,
+            Some(false) => {
+                self.conflicts += 1;
+                self.take_turn(cx)
+            }
+        })
+    }
+}
