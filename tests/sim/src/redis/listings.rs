@@ -14,15 +14,17 @@ use super::units;
 use crate::check::{Check, Violation};
 
 /// The clients of all gateways start a burst at each multiple of this many think times.
-const BURST_PERIOD: u64 = 8;
+const BURST_PERIOD: u64 = 4;
+/// The most listings of a client in one burst.
+const BURST_LISTINGS_MAX: u64 = 2;
 /// The most writes of a client in one burst.
-const BURST_WRITES_MAX: u64 = 4;
+const BURST_WRITES_MAX: u64 = 6;
 
 /// Waits for the next burst, and returns whether the workload should continue.
 async fn await_burst(io: &mut Connection) -> bool {
     loop {
         let now = io.now();
-        let delay = io.dice.magnitude(1, io.settings.think);
+        let delay = io.dice.magnitude(1, io.settings.think / 4);
         let is_active =
             io.sleep((now + 1).next_multiple_of(BURST_PERIOD * io.settings.think) + delay - now).await;
         // Before an upgrade, listings are not isolated.
@@ -32,19 +34,17 @@ async fn await_burst(io: &mut Connection) -> bool {
     }
 }
 
-/// The prefix of a random half of the current set. In some runs, it lies in one slot.
-fn half(io: &mut Connection) -> String {
+/// The prefixes of both halves of the current set, in random order. In some runs, they lie in one slot.
+fn halves(io: &mut Connection) -> [String; 2] {
     let set = io.ledger().listings.next_id() / UNITS_PER_SET;
-    format!(
-        "{}{set}/{}",
-        io.settings.key_space.1.replace('c', "listed"),
-        if io.dice.coin() { 'a' } else { 'b' }
-    )
+    let names = if io.dice.coin() { ['a', 'b'] } else { ['b', 'a'] };
+    names.map(|name| format!("{}{set}/{name}", io.settings.key_space.1.replace('c', "listed")))
 }
 
-fn new_keys(io: &mut Connection, count: u64) -> Vec<String> {
+/// Keys for the next unit to add.
+fn new_keys(io: &Connection, prefix: &str, count: u64) -> Vec<String> {
     let id = io.ledger().listings.next_id();
-    (0..count).map(|at| format!("{}{id}.{at}.", half(io))).collect()
+    (0..count).map(|at| format!("{prefix}{id}.{at}.")).collect()
 }
 
 /// The keys in the reply to `KEYS`, `EXISTS` or a `SCAN`. `None` if the scan is incomplete.
@@ -67,8 +67,13 @@ fn found(prefix: &str, reply: &Reply) -> Result<Option<Vec<String>>, Violation> 
     }
 }
 
-/// Runs a unit whose first lines list these prefixes.
-async fn run(io: &mut Connection, lines: &[String], prefixes: Vec<String>, added: Vec<String>) -> Check {
+/// Runs a unit whose first lines list these prefixes, and returns its outcome.
+async fn run(
+    io: &mut Connection,
+    lines: &[String],
+    prefixes: Vec<String>,
+    added: Vec<String>,
+) -> Result<WriteOutcome, Violation> {
     let id = io.ledger().listings.next_id();
     io.ledger().listings.begin(io.now(), added);
     let (outcome, replies) = units::run(io, lines).await?;
@@ -76,49 +81,68 @@ async fn run(io: &mut Connection, lines: &[String], prefixes: Vec<String>, added
     for (prefix, reply) in prefixes.into_iter().zip(&replies) {
         listed.extend(found(&prefix, reply)?.map(|keys| (prefix, keys)));
     }
-    if outcome == WriteOutcome::Applied && lines.len() > 1 {
-        io.ledger().count("listings_isolated");
-    }
     io.ledger().listings.end(id, outcome, io.now(), listed);
-    Ok(())
+    Ok(outcome)
 }
 
 pub(super) async fn list(mut io: Connection) -> Check {
     io.enter_key_space().await?;
     while await_burst(&mut io).await {
-        let writes = io.dice.chance(750_000);
-        // A single line might run outside any transaction.
-        let count = if writes { io.dice.range(1, 2) } else { 2 };
-        let prefixes: Vec<_> = (0..count).map(|_| half(&mut io)).collect();
-        let added = new_keys(&mut io, writes.into());
-        let listings = prefixes.iter().map(|prefix| {
-            if io.dice.coin() {
-                format!("KEYS {prefix}*")
-            } else {
-                format!("SCAN 0 MATCH {prefix}* COUNT 999")
-            }
-        });
-        let lines: Vec<_> = listings.chain(added.iter().map(|key| format!("SET {key} 1"))).collect();
-        run(&mut io, &lines, prefixes, added).await?;
+        for _ in 0..io.dice.range(0, BURST_LISTINGS_MAX) {
+            list_and_add(&mut io).await?;
+        }
     }
     Ok(())
 }
 
-/// Adds keys, and then looks for the key of a unit that is still running. If that is absent, the unit must list the new keys.
+async fn list_and_add(io: &mut Connection) -> Check {
+    let writes = io.dice.chance(850_000);
+    let halves = halves(io);
+    // A single line might run outside any transaction.
+    let count = if writes && io.dice.coin() { 1 } else { 2 };
+    let prefixes = halves[..count].to_vec();
+    let written = &halves[io.dice.index(2)];
+    let added = new_keys(io, written, writes.into());
+    let listings = prefixes.iter().map(|prefix| {
+        if io.dice.coin() { format!("KEYS {prefix}*") } else { format!("SCAN 0 MATCH {prefix}* COUNT 999") }
+    });
+    let lines: Vec<_> = listings.chain(added.iter().map(|key| format!("SET {key} 1"))).collect();
+    if let Some(key) = added.first() {
+        let id = io.ledger().listings.next_id();
+        io.ledger().listings.running.insert(id, (halves[count - 1].clone(), key.clone()));
+    }
+    if run(io, &lines, prefixes, added).await? == WriteOutcome::Applied {
+        io.ledger().count("listings_isolated");
+    }
+    Ok(())
+}
+
+/// Adds keys that a running unit lists, and looks for that unit's key. If that is absent, the unit must list the new keys.
 pub(super) async fn write(mut io: Connection) -> Check {
     io.enter_key_space().await?;
     while await_burst(&mut io).await {
-        for _ in 0..io.dice.range(1, BURST_WRITES_MAX) {
-            let count = io.dice.pick(&[1, 1, 1, 2, 5]).unwrap_or(1);
-            let added = new_keys(&mut io, count);
-            let name = if count > 1 { "MSET" } else { ["SET", "SADD"][io.dice.index(2)] };
-            let line = added.iter().fold(name.to_owned(), |line, key| format!("{line} {key} 1"));
-            run(&mut io, &[line], Vec::new(), added).await?;
-            let pending = io.ledger().listings.pending_key();
-            if let Some(key) = pending {
-                run(&mut io, &[format!("EXISTS {key}")], vec![key], Vec::new()).await?;
+        for _ in 0..BURST_WRITES_MAX {
+            let running = Vec::from_iter(io.ledger().listings.running.values().cloned());
+            if !running.is_empty() {
+                let (prefix, key) = &running[io.dice.index(running.len())];
+                overtake(&mut io, prefix, key).await?;
             }
         }
+    }
+    Ok(())
+}
+
+async fn overtake(io: &mut Connection, prefix: &str, key: &str) -> Check {
+    let count = io.dice.pick(&[1, 1, 1, 2, 5]).unwrap_or(1);
+    let added = new_keys(io, prefix, count);
+    let name = if count > 1 { "MSET" } else { ["SET", "SADD"][io.dice.index(2)] };
+    let write = added.iter().fold(name.to_owned(), |line, key| format!("{line} {key} 1"));
+    let look = format!("EXISTS {key}");
+    if io.dice.chance(300_000) {
+        run(io, &[look, write], vec![key.to_owned()], added).await?;
+    } else {
+        run(io, &[write], Vec::new(), added).await?;
+        run(io, &[look], vec![key.to_owned()], Vec::new()).await?;
     }
     Ok(())
 }

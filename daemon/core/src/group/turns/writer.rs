@@ -11,7 +11,6 @@ use haystack_wire::message::data::{Call, TransactionId};
 use haystack_wire::message::large::LargeCall;
 use smallvec::{SmallVec, smallvec};
 
-use crate::mutation::mutate;
 use crate::store::Store;
 
 /// The identity of a request, which all its attempts share.
@@ -108,7 +107,6 @@ impl Writer {
 
     /// Whether a key in the request's scopes is locked.
     pub(super) fn meets_locked_scope(&self, store: &Store) -> bool {
-        mutate!(store.limits(), ScopeIgnoresLocks if matches!(self.id, WriterId::Turn(_)) => return false);
         !self.scopes.is_empty() && store.locks().first_in(&self.scopes).is_some()
     }
 

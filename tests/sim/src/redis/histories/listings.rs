@@ -24,6 +24,8 @@ pub(crate) struct History {
     /// Whether the cluster has reached the feature level that isolates listings.
     pub(crate) is_isolated: bool,
     units: Vec<Unit>,
+    /// The running units that list and add, by ID, each with its last prefix and its key.
+    pub(crate) running: BTreeMap<usize, (String, String)>,
 }
 
 impl History {
@@ -32,8 +34,10 @@ impl History {
         self.units.len()
     }
 
-    /// Adds a unit of unknown outcome.
+    /// Adds a unit of unknown outcome. If its gateway dies, it never ends.
     pub(crate) fn begin(&mut self, start: u64, added: Vec<String>) {
+        let first_of_set = self.units.len() / UNITS_PER_SET * UNITS_PER_SET;
+        self.running.retain(|id, _| *id >= first_of_set);
         let span = Span { start, end: u64::MAX };
         self.units.push(Unit { span, outcome: WriteOutcome::Unknown, added, listed: BTreeMap::new() });
     }
@@ -45,21 +49,13 @@ impl History {
         now: u64,
         listed: BTreeMap<String, Vec<String>>,
     ) {
+        self.running.remove(&id);
         let unit = &mut self.units[id];
         unit.outcome = outcome;
         unit.listed = listed;
         if outcome != WriteOutcome::Unknown {
             unit.span.end = now;
         }
-    }
-
-    /// A key of the oldest unit of the current set that may yet add it.
-    pub(crate) fn pending_key(&self) -> Option<String> {
-        let current = &self.units[self.units.len() / UNITS_PER_SET * UNITS_PER_SET..];
-        current
-            .iter()
-            .filter(|unit| unit.outcome == WriteOutcome::Unknown)
-            .find_map(|unit| unit.added.first().cloned())
     }
 
     pub(crate) fn check(&self) -> Check {
