@@ -8,8 +8,8 @@ use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::caches::Scope;
 use haystack_wire::message::data::{Call, KEYS_MAX, TransactionId, Update, Wanted};
+use haystack_wire::message::flush::covers;
 use haystack_wire::message::large::LARGE_SEQ;
-use haystack_wire::message::scope::covers;
 
 use crate::large::LargeCommits;
 use crate::layout::{LockRow, holder, is_large, reserved};

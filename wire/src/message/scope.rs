@@ -7,12 +7,10 @@ use bytes::{BufMut as _, Bytes};
 
 use super::admin::SlotRange;
 use super::caches::Scope;
-use super::flush::is_in_scope;
 use super::format::{Blob, Fixed, Many, Plain, record, tagged};
 use super::limits::KEY_LIMIT;
 use crate::codec::{Encode as _, decode_whole};
 use crate::ids::LogIndex;
-use crate::internal::claimed_queue;
 
 /// The most scopes of one turn.
 pub const SCOPES_MAX: usize = 64;
@@ -71,12 +69,6 @@ impl ScopeRequest {
     pub fn of(command: &Bytes) -> Option<Self> {
         Self::matches(command).then(|| decode_whole(&command.slice(1..), "scope request").ok())?
     }
-}
-
-/// Whether a stored key lies in one of the scopes, or holds the claims on a key that does.
-pub fn covers(scopes: &[Scope], key: &[u8]) -> bool {
-    let key = claimed_queue(key).unwrap_or(key);
-    scopes.iter().any(|scope| is_in_scope(scope, key))
 }
 
 /// Whether every key of `inner` lies in `outer`.

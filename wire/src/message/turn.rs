@@ -70,7 +70,7 @@ impl TurnRequest {
     /// Whether the answer may be stale.
     #[doc(hidden)]
     pub const fn is_peek(&self) -> bool {
-        matches!(self, Self::Fetch { is_peek: true, .. })
+        matches!(self, Self::Fetch { is_peek: true, .. } | Self::Release { .. })
     }
 
     /// Whether the bytes of a command are an encoded turn request, judged by their tag.

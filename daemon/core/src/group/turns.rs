@@ -19,7 +19,7 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::{Outcome, Request, RequestBody};
 use haystack_wire::message::data::{self, Response, TransactionId, Wanted};
 use haystack_wire::message::fetch::Hold;
-use haystack_wire::message::scope::covers;
+use haystack_wire::message::flush::covers;
 
 use super::blocked::Blocked;
 use super::context::Context;
@@ -29,8 +29,8 @@ use crate::mutation::mutate;
 use crate::store::Store;
 use ended::Ended;
 use place::{Place, State};
-use reservations::{Rank, Reservations};
-use writer::WriterId;
+use reservations::Reservations;
+use writer::{Rank, WriterId};
 
 pub(super) use place::{Attempt, Work};
 pub(super) use writer::Writer;

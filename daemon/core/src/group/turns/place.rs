@@ -11,9 +11,9 @@ use haystack_wire::message::data::Wanted;
 use haystack_wire::message::fetch::{Hold, Selector};
 use haystack_wire::message::turn::HOLD_MAX_MS;
 
-use super::reservations::{Rank, Reservation, Reservations};
+use super::reservations::{Reservation, Reservations};
 use super::scopes::{Priority, ScopeWait};
-use super::writer::Writer;
+use super::writer::{Rank, Writer};
 use crate::group::ReplyTo;
 use crate::group::context::Context;
 use crate::group::reads::selection_bytes;

@@ -7,12 +7,10 @@ use haystack_wire::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::scopes::ScopeReservations;
+use super::writer::Rank;
 
 /// The most keys that renewals may add to all turns. Each takes about 16 bytes.
 const ADDED_KEYS_MAX: usize = 2_000_000;
-
-/// A position in the queue: the arrival of a request's first attempt, and a serial number that breaks ties.
-pub(super) type Rank = (Instant, u64);
 
 /// A request's reservation of a key. The lowest has priority, so a holder precedes all waiters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -23,10 +23,10 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::caches::Scope;
-use haystack_wire::message::scope::{contains, covers};
+use haystack_wire::message::flush::covers;
+use haystack_wire::message::scope::contains;
 
-use super::reservations::Rank;
-use super::writer::{Writer, WriterId};
+use super::writer::{Rank, Writer, WriterId};
 use crate::mutation::mutate;
 use crate::store::Store;
 

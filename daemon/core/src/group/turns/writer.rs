@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::SessionId;
 use haystack_wire::message::caches::Scope;
@@ -12,6 +13,9 @@ use haystack_wire::message::large::LargeCall;
 use smallvec::{SmallVec, smallvec};
 
 use crate::store::Store;
+
+/// A position in the queue: the arrival of a request's first attempt, and a serial number that breaks ties.
+pub(super) type Rank = (Instant, u64);
 
 /// The identity of a request, which all its attempts share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

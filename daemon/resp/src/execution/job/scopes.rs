@@ -27,7 +27,7 @@ use haystack_client_core::data::{Answer, Request};
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::Limit;
 use haystack_commands::view::{Listing, Listings};
-use haystack_instrument::mutated;
+use haystack_instrument::mutate;
 use haystack_wire::claims::claims_tag;
 use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;
@@ -37,8 +37,9 @@ use haystack_wire::message::caches::Scope;
 use haystack_wire::message::data::{Action, Condition, Op, Pattern, Response, Wanted};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::flush::covers;
 use haystack_wire::message::rows::Base;
-use haystack_wire::message::scope::{KEYS_MAX, SCOPES_MAX, ScopeRequest, Step, contains, covers};
+use haystack_wire::message::scope::{KEYS_MAX, SCOPES_MAX, ScopeRequest, Step, contains};
 use haystack_wire::slot::slot_of;
 
 use super::evaluation::Evaluation;
@@ -254,7 +255,8 @@ impl Job {
         let is_first = self.scopes.is_empty();
         let mut has_grown = false;
         for scope in listings.iter().flat_map(|listing| scopes_of(cx.backend, listing)) {
-            has_grown |= (is_first || !mutated!(cx.backend, ListingOutsideScope)) && self.scopes.add(scope);
+            mutate!(cx.backend, ListingOutsideScope if !is_first => continue);
+            has_grown |= self.scopes.add(scope);
         }
         Ok(has_grown || !is_first && !self.turn.is_held())
     }

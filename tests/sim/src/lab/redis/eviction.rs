@@ -101,7 +101,7 @@ fn partition_of(world: &World, key: &str) -> GroupId {
     world.record.references.group_of(key.as_bytes()).expect("there is a map")
 }
 
-pub(super) fn lead(sim: &mut Cluster, group: GroupId, at: usize) -> Check {
+fn lead(sim: &mut Cluster, group: GroupId, at: usize) -> Check {
     if sim.world.leader_of(group) != at {
         let node = sim.world.id_at(at).expect("the node runs");
         submit_order(sim, &Order::Lead { group, node })?;

@@ -53,6 +53,7 @@ fn a_held_scope_stops_every_kind_of_write_in_it_and_no_other() {
     let mut leader = Leader::new();
     let take = leader.take_scope(1, "a");
     let since = leader.position(take).unwrap();
+    assert!(leader.serves(&leader.put(4, "b")));
     let stopped = [
         leader.send(&leader.put(1, "ax")),
         leader.send(&leader.increment(2, "a")),
@@ -61,7 +62,6 @@ fn a_held_scope_stops_every_kind_of_write_in_it_and_no_other() {
         leader.send_command(stage("a").to_command()),
         leader.take_scope(2, ""),
     ];
-    assert!(leader.serves(&leader.put(4, "b")));
     assert!(stopped.iter().all(|id| leader.waits(*id)) && leader.has_lasted(1, since));
     leader.send(&release(1));
     assert!(stopped[..4].iter().all(|id| leader.is_served(*id)) && !leader.has_lasted(1, since));
