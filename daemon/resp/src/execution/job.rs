@@ -338,9 +338,8 @@ impl Job {
     /// that waits for this turn.
     pub(super) fn tend_turn(&mut self, cx: &mut Context<'_>) {
         if self.policy().renews_turns {
-            // Waiting for scopes follows the order of slots, and so cannot deadlock.
-            let is_reading = self.phase.is_reading() && !matches!(self.phase, Phase::Taking(_));
-            let has_stalled = self.turn.has_stalled(cx.now, is_reading, self.stall_time(cx));
+            // A wait for scopes can stall too: a job that holds keys of a later partition may write in an earlier one.
+            let has_stalled = self.turn.has_stalled(cx.now, self.phase.is_reading(), self.stall_time(cx));
             return if has_stalled { self.yield_turn(cx) } else { self.turn.renew(cx) };
         }
         if matches!(

@@ -302,7 +302,7 @@ impl Job {
         answer: Outcome,
     ) -> JobResult {
         let Some(turn) = self.turn.id else {
-            // The job has yielded its turn while it waited for memory.
+            // The job has yielded its turn while it waited.
             cx.backend.cancel_reads(Reader::Job(self.id));
             return Ok(self.take_turn(cx));
         };

@@ -119,6 +119,30 @@ fn a_script_gets_an_undeclared_key_that_transactions_write_together_with_its_sco
 }
 
 #[test]
+fn a_listing_gives_way_to_a_bulk_script_that_has_a_later_partition_and_needs_an_earlier_one() {
+    let store = Store::start();
+    // The increments make the bulk script take a turn on its declared key.
+    let disturb = async |redis: &mut Raw, client: usize, _| match client {
+        1 | 2 | 5 | 6 => assert!(call(redis, &["INCR", TAGS[client % 2]]).await.line.starts_with(':')),
+        4 => assert_eq!(
+            call(redis, &["EVAL_RO", "return #redis.call('KEYS', '*none*')", "0"]).await.line,
+            ":0"
+        ),
+        _ => assert_eq!(call(redis, &["BLPOP", "idle", "0.1"]).await.line, "*-1"),
+    };
+    beside_writes(&store, disturb, async |redis| {
+        let script = "local n = redis.call('GET', KEYS[1]) or 0
+            for i = 1, 5000 do redis.call('SET', ARGV[1] .. i, n) end
+            redis.call('SET', KEYS[1], n + 1) return 1";
+        for (declared, discovered) in [(TAGS[0], TAGS[1]), (TAGS[1], TAGS[0])].repeat(2) {
+            let start = store.now();
+            assert_eq!(call(redis, &["EVAL", script, "1", declared, discovered]).await.line, ":1");
+            assert!(store.now() - start < 2 * SECONDS, "a deadlock has ended only by a timeout");
+        }
+    });
+}
+
+#[test]
 fn a_script_may_list_more_patterns_than_a_turn_has_scopes() {
     let store = Settings::single(2).start();
     let redis = &mut store.raw(0);
