@@ -110,6 +110,8 @@ pub(super) struct Frozen {
     garbage_bytes: u64,
     /// The bytes that ticks have added to a snapshot by freeing flushed keys and their collections.
     pub(super) discarded_bytes: u64,
+    /// The memory of a snapshot's records and rows at the freeze.
+    pub(super) record_bytes: u64,
     /// How far a checkpoint has been read: the number of a tree (0 for the records, then the tables) and a key in that
     /// tree. The sessions and all earlier records are no longer needed. Always `None` in a snapshot.
     cursor: Option<(usize, Bytes)>,
@@ -130,6 +132,7 @@ impl Frozen {
             is_freeing_garbage: false,
             garbage_bytes: 0,
             discarded_bytes: 0,
+            record_bytes: 0,
             cursor: None,
         })
     }

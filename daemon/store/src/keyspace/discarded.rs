@@ -57,11 +57,11 @@ impl Keyspace {
         let Some(snapshot) = self.rows.overlays.snapshot.as_mut().filter(|_| follows_flush) else { return };
         let growth = snapshot.bytes().saturating_sub(before);
         snapshot.discarded_bytes += growth;
-        let saved = snapshot.discarded_bytes;
+        let (saved, frozen) = (snapshot.discarded_bytes, snapshot.record_bytes);
         if growth > 0 && saved > self.rows.limits.overlay / TOLERATED_DIVISOR {
-            let unfreed = self.discarded_bytes();
-            // The learners then ask for another snapshot, as they do after an overrun.
-            if saved + unfreed > self.record_bytes().saturating_sub(unfreed) {
+            // Only what the snapshot holds counts, not the keys that were written and flushed since. Each restart thus halves
+            // the copy, and regular flushes cannot restart it forever. The learners ask for another, as after an overrun.
+            if frozen > 2 * self.record_bytes().saturating_sub(self.discarded_bytes()) {
                 self.rows.overlays.discard_snapshot();
             }
         }

@@ -25,7 +25,8 @@ impl Store {
         if let Some(frozen) = &self.keys.rows.overlays.snapshot {
             return frozen.id;
         }
-        let frozen = self.capture(index);
+        let mut frozen = self.capture(index);
+        frozen.record_bytes = self.keys.record_bytes();
         self.keys.rows.stats.frozen += 1;
         self.keys.rows.overlays.snapshot.insert(frozen).id
     }

@@ -264,6 +264,23 @@ fn a_flush_ends_a_snapshot_only_if_it_deletes_most_of_it() {
 }
 
 #[test]
+fn flushed_keys_that_were_written_after_the_freeze_do_not_end_a_snapshot() {
+    let mut log = Log::with_keys(2000);
+    log.store.set_limits(Limits { overlay: 256 << 10, ..Limits::default() });
+    log.store.freeze(LogIndex(log.next));
+    let put = |number| {
+        (
+            stored(0, &format!("k2/{number}")),
+            Action::Put { value: vec![0; 1000].into(), expiry: Expiry::Never },
+        )
+    };
+    (0..4).for_each(|batch| drop(log.transact(1, all((batch * 250..batch * 250 + 250).map(put)), false)));
+    assert!(log.flush(1, 0, "k2"));
+    log.free_all(1);
+    assert!(log.store.frozen().is_some());
+}
+
+#[test]
 fn flushed_keys_are_freed_despite_a_checkpoint_once_a_write_waits() {
     let mut log = Log::with_keys(2000);
     let limits = Limits { overlay: 64 << 10, ..Limits::default() };
