@@ -409,6 +409,11 @@ impl Node {
         self.worker.wall_clock.set(now, unix_ms);
     }
 
+    /// Milliseconds since 1970 by most of the wall clocks that this node hears, if they agree.
+    pub fn majority_unix_ms(&self, now: Instant) -> Option<u64> {
+        self.worker.wall_clock.majority_unix_ms(now)
+    }
+
     /// The next record to write. Groups are flushed first, so the records cover everything that this iteration will send.
     pub fn poll_persist(&mut self, now: Instant) -> Option<Record> {
         self.flush_groups(now);

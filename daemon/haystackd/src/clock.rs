@@ -68,6 +68,11 @@ impl ThreadClock {
         now - self.skipped.get()
     }
 
+    /// How far [`Self::now`] is behind the daemon's clock.
+    pub(crate) const fn skipped(&self) -> Duration {
+        self.skipped.get()
+    }
+
     /// Makes all time until the next reading count.
     pub(crate) fn begin_sleep(&self) {
         self.last.set(None);

@@ -4,6 +4,7 @@
 //! [local channel](crate::local).
 
 mod buffers;
+mod date;
 mod host_password;
 mod inspections;
 mod listener;
@@ -50,6 +51,7 @@ use crate::connection_limit::{self, Overload};
 use crate::error::Failure;
 use crate::local::Channel;
 use crate::random;
+use date::DateObserver;
 use host_password::HostPassword;
 use inspections::Inspections;
 use listener::Listener;
@@ -92,6 +94,7 @@ pub(crate) struct RedisPort {
     configured: Option<Confirmation>,
     actions_at: Instant,
     observer: Observer,
+    date: DateObserver,
     logged_primary: Option<NodeId>,
     /// What the node was last told of the port: whether it serves, and whether it may have unanswered writes.
     offer: (bool, bool),
@@ -242,6 +245,7 @@ impl Listeners {
             configured: None,
             actions_at: Instant::ZERO,
             observer: Observer::default(),
+            date: DateObserver::default(),
             logged_primary: None,
             offer: (false, false),
             drain_until: Instant::ZERO,
@@ -395,7 +399,7 @@ impl RedisPort {
         }
     }
 
-    /// Tells the Redis threads if the node has a new partition map, feature level, obstacles, peers or statistics.
+    /// Tells the Redis threads if the node has a new partition map, feature level, obstacles, peers, date or statistics.
     pub(crate) fn update(&mut self, now: Instant, node: &mut Node) {
         if node.level() != self.level {
             self.level = node.level();
@@ -419,6 +423,9 @@ impl RedisPort {
                     "port" => new.port, "master_names" => self.config.sentinel.names.join(","));
             }
             self.threads.broadcast(&Order::Peers(peers));
+        }
+        if let Some(date) = self.date.poll(now, node) {
+            self.threads.broadcast(&Order::Date(date));
         }
         self.sampler.sample(now, node, &self.pool);
         if let Some(map) = node.map().filter(|map| map.epoch != self.epoch) {

@@ -44,6 +44,13 @@ pub(crate) fn primary(sentinels: &[Ipv4Addr]) -> Option<(String, u16)> {
     })
 }
 
+/// Writes a key with a date through one daemon, and returns the seconds that it has to live.
+pub(crate) fn seconds_until(ip: Ipv4Addr, unix_s: u64) -> RedisResult<i64> {
+    let redis = &mut connect(&format!("redis://:{PASSWORD}@{ip}"))?;
+    cmd("SET").arg(&["dated", "1", "EXAT"]).arg(unix_s).exec(redis)?;
+    cmd("TTL").arg("dated").query(redis)
+}
+
 impl Tally {
     fn note(&mut self, count: u64) {
         self.answered += 1;

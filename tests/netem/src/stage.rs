@@ -167,7 +167,7 @@ impl Stage {
 
     /// Like [`Stage::new`], with an adjustable wall clock for each daemon.
     pub(crate) fn with_clocks(hosts: usize, partitions: u16) -> Self {
-        Self::found(hosts, partitions, &[], &clock_of, &steady)
+        Self::with_redis(hosts, partitions, clock_of)
     }
 
     /// Like [`Stage::new`], with Redis and Sentinel ports. `settings` returns environment variables for a host's daemon.

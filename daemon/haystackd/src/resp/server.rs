@@ -19,6 +19,7 @@ use slog::{Logger, info, warn};
 use socket2::SockRef;
 
 use super::buffers::KernelBuffers;
+use super::date::MajorityDate;
 use super::listener::Listener;
 use super::liveness::Liveness;
 use super::receipts::Receipts;
@@ -86,6 +87,7 @@ pub(super) struct Server {
     logged: Service,
     needs_restore: bool,
     level: Option<Level>,
+    date: MajorityDate,
     tls: Option<Arc<ServerConfig>>,
     sentinel_needs_tls: bool,
     streams: IdMap<ConnectionId, Box<Stream>>,
@@ -137,6 +139,7 @@ impl Server {
             logged: Service::Pending,
             needs_restore: false,
             level: None,
+            date: MajorityDate::default(),
             refusals: Refusals::default(),
             clock,
             poll,
@@ -359,6 +362,7 @@ impl Server {
             Order::ResumeLogins => self.gateway.resume_logins(),
             Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
             Order::Level(level) => self.level = level,
+            Order::Date(date) => self.date = date,
             Order::Node(node) => self.gateway.set_node(node),
             Order::Resign(is_resigning) => self.gateway.set_resigning(now, is_resigning),
             Order::Exit => self.may_exit = true,
@@ -400,7 +404,7 @@ impl Server {
             self.gateway.set_resident_bytes(process_bytes("VmRSS:").unwrap_or(0));
             self.stores_records |= self.gateway.has_sole_volatile_replica() && !self.gateway.is_bulk_lane();
         }
-        self.gateway.run(now, clock::unix_millis());
+        self.gateway.run(now, self.date.correct(now + self.clock.skipped(), clock::unix_millis()));
         // This precedes the closes, since clients reconnect at once.
         let is_current = self.wanted_service() == self.service
             && self.gateway.is_resigning() == self.is_listening_resigned;

@@ -18,6 +18,7 @@ use mio::Waker;
 use mio::net::TcpStream;
 use rustls::ServerConfig;
 
+use super::date::MajorityDate;
 use super::peers::Peers;
 use super::stream::Stream;
 use crate::local::{Channel, NODE};
@@ -44,6 +45,7 @@ pub(super) enum Order {
     Epoch(Epoch),
     /// The cluster's feature level, unless the node has yet to learn it.
     Level(Option<Level>),
+    Date(MajorityDate),
     Node(NodeId),
     /// Begins or ends the draining of all ports but the Sentinel port.
     Resign(bool),

@@ -1,6 +1,9 @@
 //! Host faults: outages, pauses, address changes and clock steps.
 
+use std::time::UNIX_EPOCH;
+
 use crate::report::Row;
+use crate::sentinel::seconds_until;
 use crate::stage::{Expected, Stage};
 
 /// Cuts all links between the daemons at once.
@@ -58,7 +61,7 @@ pub(super) fn address(_: u64) -> Vec<Row> {
     stage.end()
 }
 
-/// Steps the leader's wall clock a day ahead, and then a day behind.
+/// Steps the leader's wall clock a day ahead, and then a day behind. Dates must keep their meaning.
 pub(super) fn clock(_: u64) -> Vec<Row> {
     let mut stage = Stage::with_clocks(3, 1);
     for (name, seconds) in [("forwards", 86_400), ("back", -86_400)] {
@@ -68,6 +71,9 @@ pub(super) fn clock(_: u64) -> Vec<Row> {
             stage.cluster.poll_json(&["status"], |status| {
                 status["problems"].to_string().contains("has a clock that is")
             });
+            let in_an_hour = UNIX_EPOCH.elapsed().unwrap().as_secs() + 3600;
+            let ttl = seconds_until(stage.network.address(&leader), in_an_hour).unwrap();
+            assert!((3000..3700).contains(&ttl), "a key that expires in an hour has {ttl} s to live");
             stage.set_clock(&leader, 0);
         });
     }
