@@ -161,6 +161,8 @@ table! {
         _ => once(outages::steps_of_all_wall_clocks),
         _ => once(outages::a_boot_in_1970),
         OtherClocksIgnored => once(outages::a_single_replica_with_a_wrong_clock),
+        LoneClockTrusted => once(outages::a_single_replica_that_boots_ahead),
+        PausesCountAsOutage => once(outages::a_pause_just_before_a_failover),
         OutageAgesWatches => once(outages::a_watch_across_a_long_outage),
         ReadIgnoresLock => with_seed_0(operations::a_read_between_commit_and_finish),
         ExpiredWithoutTick => over_seeds(operations::an_expiry_before_a_blackout),

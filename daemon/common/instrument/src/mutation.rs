@@ -245,6 +245,10 @@ mutations! {
         OriginKept,
         /// Outages: a gap of decades counts as an outage.
         OutageUnlimited,
+        /// Outages: a pause that the last leader has not noticed ages the keys that it wrote afterwards.
+        PausesCountAsOutage,
+        /// Outages: a node that hears none of its peers trusts its own wall clock.
+        LoneClockTrusted,
         /// Outages: subscriptions and their history age during an outage.
         OutageAgesWatches,
         /// Expiry: a new deadline for an existing key is acknowledged but not set.

@@ -134,9 +134,9 @@ pub(crate) fn run_outages(sim: &mut Cluster) -> Check {
         };
         let straggler = dice.coin().then(|| dice.index(sim.world.daemons().len()));
         let scenario = &sim.world.scenario;
-        // The origin allows a second for skew. The rest covers its slack, the probes' transit, and slow monotonic clocks.
+        // A second each is allowed for skew and for a pause. The rest covers its slack, the probes' transit, and slow monotonic clocks.
         let transit = scenario.network.link_delay.1.as_nanos() as u64;
-        let delay_max = 2_200 * MILLIS + 8 * transit + length / 1_000_000 * u64::from(scenario.drift);
+        let delay_max = 3_200 * MILLIS + 8 * transit + length / 1_000_000 * u64::from(scenario.drift);
         // Without the straggler, the clock that is behind may be needed for a majority.
         let is_measurable =
             !is_unset_once && (straggler.is_none() || errors.iter().all(|(_, error)| *error >= 0));

@@ -6,8 +6,8 @@
 //! 1. Before each time stamp, the log has an origin of at least the latest possible date less that stamp, or else none.
 //!    The leader logs a new origin whenever its clock has lost time, or the wall clocks have been set. It never changes its
 //!    own clock for them.
-//! 2. A new leader advances the clock to the earliest possible date less the origin, before it serves. By rule 1, the
-//!    clock then lies no further beyond any stamp than the real time since that stamp, so no key expires early.
+//! 2. A new leader advances the clock to the earliest possible date less the origin and [`PAUSE_MAX`], before it serves. By
+//!    rule 1, the clock then lies no further beyond any stamp than the real time since that stamp, so no key expires early.
 //! 3. It waits up to [`WAIT_MAX`] for the wall clocks of a majority, and for those of all voters if only they could
 //!    confirm an outage. It then serves with what it has, and the rest of the outage is lost.
 //! 4. A gap above [`OUTAGE_MAX`] adds nothing.
@@ -34,6 +34,9 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const WAIT_STEP: Duration = Duration::from_millis(10);
 /// The microseconds of an unconfirmed outage for which waiting is worthwhile. Correct wall clocks may differ by that much.
 const DOUBT_MIN: u64 = 1_000_000;
+/// The microseconds for which a leader's host may stop with its clocks before its followers replace it. Its next stamps break
+/// rule 1 by that much, until it hears their wall clocks again.
+const PAUSE_MAX: u64 = 1_000_000;
 /// The longest outage, in microseconds. A longer gap more likely comes from a clock that was unset, or shows nonsense.
 const OUTAGE_MAX: u64 = 365 * 24 * 3600 * 1_000_000;
 /// A logged origin is this many microseconds later than it must be. The margin for fast clocks uses that up in 100 s.
@@ -91,8 +94,9 @@ impl Clock {
     fn begin(&mut self, now: Instant, replica: &mut Replica, dates: Dates) -> Option<Duration> {
         let store = replica.store()?;
         let estimate = self.estimate(now);
+        let pause_max = if mutated!(replica, PausesCountAsOutage) { 0 } else { PAUSE_MAX };
         let outage_until = |offset| {
-            let gap = date_at(now, offset).saturating_sub(store.origin() + store.clock());
+            let gap = date_at(now, offset).saturating_sub(store.origin() + store.clock() + pause_max);
             // A wall clock may run as fast as a monotonic one.
             (store.clock() + gap - gap.div_ceil(DRIFT_DIVISOR)).saturating_sub(estimate)
         };

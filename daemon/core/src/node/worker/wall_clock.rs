@@ -11,6 +11,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::level::Feature;
+use haystack_wire::message::directory::{NodeRecord, NodeState};
 use haystack_wire::message::health::Probe;
 use haystack_wire::sorted::SortedMap;
 use slog::warn;
@@ -135,12 +136,6 @@ impl WallClock {
         (2 * agreeing > heard.len()).then(|| (now.as_nanos() / 1000).saturating_add_signed(median) / 1000)
     }
 
-    /// The dates by all clocks that this node hears.
-    fn dates_of_heard(&self, now: Instant) -> Dates {
-        let heard = self.heard(now);
-        dates_of(&heard, heard.len())
-    }
-
     /// The dates by the clocks of a group's voters.
     fn dates_of_voters(&self, now: Instant, me: NodeId, voters: &[NodeId]) -> Dates {
         let reading = |node: &NodeId| if *node == me { self.of_self() } else { self.of_peer(now, *node) };
@@ -152,7 +147,7 @@ impl Worker {
     /// Tells the leaders the dates, so that they notice when the wall clocks are set.
     pub(super) fn review_dates(&mut self, now: Instant) {
         self.wall_clock.peers.retain(|_, (arrival, _)| now.saturating_since(*arrival) <= READING_TTL);
-        let heard = self.wall_clock.dates_of_heard(now);
+        let heard = self.dates_of_heard(now);
         for id in Vec::from_iter(self.groups().filter(|group| group.leads()).map(Group::id)) {
             self.set_dates(now, id, heard);
         }
@@ -163,10 +158,19 @@ impl Worker {
     pub(super) fn supply_dates(&mut self, now: Instant, id: GroupId) {
         let may_log = self.mode.level.has(Feature::ClockOrigin) && self.wall_clock.own.is_some();
         if self.group(id).is_some_and(|group| group.awaits_dates() || may_log && group.lacks_dates()) {
-            self.set_dates(now, id, self.wall_clock.dates_of_heard(now));
+            self.set_dates(now, id, self.dates_of_heard(now));
             // A leader that still waits must look again soon.
             self.timers.set(id, self.groups.get(&id).and_then(Group::poll_timeout));
         }
+    }
+
+    /// The dates by all clocks that this node hears. Its own suffices only if the cluster has no other.
+    fn dates_of_heard(&self, now: Instant) -> Dates {
+        let heard = self.wall_clock.heard(now);
+        let is_peer = |record: &NodeRecord| record.info.node != self.me && record.state != NodeState::Gone;
+        let has_peers = self.map.as_ref().is_some_and(|map| map.nodes.iter().any(is_peer));
+        mutate!(self.config, LoneClockTrusted => let has_peers = false);
+        dates_of(&heard, heard.len().max(1 + usize::from(has_peers)))
     }
 
     fn set_dates(&mut self, now: Instant, id: GroupId, heard: Dates) {

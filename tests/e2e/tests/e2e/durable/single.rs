@@ -49,7 +49,7 @@ fn keys_expire_while_a_single_node_is_down_or_waits_to_be_forked() {
         cluster.order(&["put", "token", "v", "--ttl", "1s"]);
         cluster.kill_all();
         // The outage itself.
-        thread::sleep(Duration::from_millis(1500));
+        thread::sleep(Duration::from_millis(2500));
         if is_forked {
             storage(&["fork"], &[cluster.state_dir("n1")], 0);
         }

@@ -18,7 +18,7 @@ use crate::scenario::wall_clocks::{DAY_MS, START_MS, WallClocks};
 use crate::scenario::{MILLIS, SECONDS};
 
 /// How late a key may expire if all voters are heard.
-const DELAY_MAX: u64 = 200 * MILLIS;
+const DELAY_MAX: u64 = 1200 * MILLIS;
 /// The number of a key that outlives every schedule.
 const LASTING: u64 = 1 << 40;
 
@@ -146,6 +146,32 @@ pub(crate) fn a_single_replica_with_a_wrong_clock(mutations: Mutations) -> Check
     sim.pass(CLOCKS_KNOWN_WITHIN)?;
     outage().play(sim)?;
     check_lasting(sim)
+}
+
+/// A partition's only replica reboots a day ahead, and elects itself before it has heard another node.
+pub(crate) fn a_single_replica_that_boots_ahead(mutations: Mutations) -> Check {
+    let sim = &mut start(3, 1, mutations)?;
+    let host = sim.world.leading_host();
+    sim.cut_power(&[host]);
+    set_errors(sim, [host], DAY_MS);
+    lab::keep_links(sim, |from, to| from != host && to != host);
+    restore_power(sim)?;
+    sim.pass(5 * SECONDS)?;
+    sim.world.net.reset_links(|_| true);
+    check_lasting(sim)
+}
+
+/// A leader's host stops for 0.8 s with its clocks. The leader then writes a key, and crashes before it has noticed the pause.
+pub(crate) fn a_pause_just_before_a_failover(mutations: Mutations) -> Check {
+    let sim = &mut start(3, 3, mutations)?;
+    let key = expiry::key(0);
+    transact(sim, 0, Workload::Expiry, expiry::create(&key, 3_000))?;
+    sim.cut_power(&[sim.world.leading_host()]);
+    // The successor sees the same: more time has passed on the wall clocks than on the leader's.
+    set_errors(sim, 0..3, 800);
+    sim.pass(2_600 * MILLIS)?;
+    transact(sim, 0, Workload::Expiry, expiry::read(&key))?;
+    check_operations(&sim.world)
 }
 
 /// A watch spans an outage of a day, which is far longer than a subscription lasts.
