@@ -187,7 +187,7 @@ impl System for Cluster<'_> {
     }
 
     fn backup(&mut self) -> Fallible<()> {
-        self.ctl(&["backup", "--consistent", "--force", &self.backup_file()])
+        self.ctl(&["backup", "--force", &self.backup_file()])
     }
 
     fn prepare_restore(&mut self) -> Fallible<()> {
