@@ -42,13 +42,16 @@ fn single_node_keeps_its_data_and_health_under_a_new_name_and_address() {
 }
 
 #[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the outage must outlast the key, and any longer one passes too"
+)]
 fn keys_expire_while_a_single_node_is_down_or_waits_to_be_forked() {
     let mut cluster = Cluster::durable(1, &["--partitions", "1"]);
     cluster.order(&["put", "lasting", "v", "--ttl", "1h"]);
     for is_forked in [false, true] {
         cluster.order(&["put", "token", "v", "--ttl", "1s"]);
         cluster.kill_all();
-        // The outage itself.
         thread::sleep(Duration::from_millis(2500));
         if is_forked {
             storage(&["fork"], &[cluster.state_dir("n1")], 0);

@@ -110,7 +110,7 @@ pub(crate) fn a_flush_during_a_copy(seed: u64, mutations: Mutations) -> Check {
     let group = partition_of(&sim.world, FLUSHED);
     submit_order(&mut sim, &Order::Set(Settings { snapshot_rate: 32 << 10, ..Settings::default() }))?;
     let holds = |at: &usize| sim.world.replica(*at, group).is_some();
-    let [old, new] = [sim.world.daemons().filter(holds).last(), sim.world.daemons().find(|at| !holds(at))]
+    let [old, new] = [sim.world.daemons().rfind(holds), sim.world.daemons().find(|at| !holds(at))]
         .map(|at| at.and_then(|at| sim.world.id_at(at)).expect("three of four nodes hold the partition"));
     submit_order(&mut sim, &Order::Replace { old, new })?;
     let replicas = |world: &World| {
