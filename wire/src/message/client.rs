@@ -12,15 +12,16 @@
 //! |---|---|
 //! | 1 to 5 | A `Command` |
 //! | 6 | Only in the log: a time stamp, then a command or call. See `data::stamp` |
-//! | 16 to 24, 26 | A `data::Call` |
+//! | 16 to 24, 26, 64 | A `data::Call` |
 //! | 25 | A `large::LargeCall` follows |
 //! | 30, 31 | A `turn::Envelope`, within which 29 marks a filter |
-//! | 32 to 36, 47 to 50, 63 | A `data::Query` |
+//! | 32 to 36, 47 to 50, 65 | A `data::Query` |
 //! | 37 to 39 | A `turn::TurnRequest` |
 //! | 40 to 46, 52 to 54 | A `backup::BackupRequest` |
 //! | 56 | A `forward::ForwardRequest` follows |
 //! | 57 to 59 | A `download::DownloadRequest` |
 //! | 60 to 62 | A `tracking::TrackRequest` |
+//! | 63 | A `scope::ScopeRequest` follows |
 
 mod borrowed;
 mod codec;

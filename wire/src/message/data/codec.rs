@@ -49,7 +49,7 @@ impl Kind {
     pub const fn of(bytes: &[u8]) -> Self {
         match bytes {
             [16..32 | 64, ..] => Self::Call,
-            [32..64, ..] => Self::Query,
+            [32..64 | 65, ..] => Self::Query,
             _ => Self::Command,
         }
     }
@@ -219,7 +219,7 @@ tagged!(Query {
     48 => ListTyped { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount, values: Flag },
     49 => Census { slot: Plain },
     50 => ChangesTyped { slots: Plain, history: Plain, pattern: Plain, from: Plain },
-    63 => ListFlushable { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount },
+    65 => ListFlushable { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount },
 });
 
 tagged!(Response {

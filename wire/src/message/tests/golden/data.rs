@@ -145,7 +145,7 @@ fn queries() -> Vec<(Query, &'static str)> {
         (Query::Census { slot: Slot(2) }, "31 0002"),
         (
             Query::ListFlushable { slots: SLOTS, prefix: text("p"), after: None, limit: 1000 },
-            "3f 0000 1fff 01 'p' 00 43e8",
+            "41 0000 1fff 01 'p' 00 43e8",
         ),
         (
             Query::ListTyped { slots: SLOTS, prefix: text("p"), after: None, limit: 1000, values: true },
