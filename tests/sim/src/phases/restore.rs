@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use haystack_client::core::{AdminTarget, Answer, Client};
 use haystack_wire::ids::{HistoryId, NodeId};
-use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::maintenance::{Maintenance, Mandate};
 use haystack_wire::rng::Rng;
@@ -40,7 +39,7 @@ pub(crate) fn restore_backup(origin: &mut World) -> Check {
     sim.await_state("the cluster for the restore has formed", |world| {
         is_serving(world)
             && world.hosts[world.auditor()].has_client()
-            && world.nodes().all(|(_, node)| node.mode().level == Level::LATEST)
+            && world.nodes().all(|(_, node)| node.mode().level.is_served())
     })?;
     begin(sim, origin.record.references.map().map_or(HistoryId(0), |map| map.history))?;
     for keys in file.writes().chunks(file.len().div_ceil(WRITERS)) {
@@ -73,8 +72,8 @@ pub(crate) fn restore_backup(origin: &mut World) -> Check {
 /// An empty cluster that has no client but the auditor.
 fn target(origin: &Scenario) -> Scenario {
     let mut scenario = Scenario {
-        // The older release of a mixed cluster cannot await a restore.
-        mandate: if origin.later == 0 { Mandate::Restore } else { Mandate::Presumed },
+        mandate: Mandate::Restore,
+        first_level: None,
         admins: Habits::default(),
         redis: None,
         // The reference logs cannot begin at the positions of a timed history.
