@@ -72,7 +72,7 @@ impl<'a> Target<'a> {
             resumed = floor(&view.base).is_some();
             if !resumed && view.keys() > 0 {
                 return Err(not_empty(&format!(
-                    "the cluster has {}, counting all databases and the internal keys that FLUSHALL keeps \
+                    "the cluster has {}, counting all databases and the locks and internal keys that FLUSHALL keeps \
                      (`haystackctl dump` shows them)",
                     count(view.keys(), "key")
                 )));
