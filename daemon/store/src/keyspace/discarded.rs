@@ -57,7 +57,8 @@ impl Keyspace {
         let Some(snapshot) = self.rows.overlays.snapshot.as_mut().filter(|_| follows_flush) else { return };
         let growth = snapshot.bytes().saturating_sub(before);
         snapshot.discarded_bytes += growth;
-        let (saved, frozen) = (snapshot.discarded_bytes, snapshot.record_bytes);
+        let saved = snapshot.discarded_bytes;
+        let frozen = snapshot.record_bytes;
         if growth > 0 && saved > self.rows.limits.overlay / TOLERATED_DIVISOR {
             // Only what the snapshot holds counts, not the keys that were written and flushed since. Each restart thus halves
             // the copy, and regular flushes cannot restart it forever. The learners ask for another, as after an overrun.

@@ -94,9 +94,10 @@ impl Clock {
     fn begin(&mut self, now: Instant, replica: &mut Replica, dates: Dates) -> Option<Duration> {
         let store = replica.store()?;
         let estimate = self.estimate(now);
-        let pause_max = if mutated!(replica, PausesCountAsOutage) { 0 } else { PAUSE_MAX };
+        let last_date = store.origin() + store.clock() + PAUSE_MAX;
+        mutate!(replica, PausesCountAsOutage => let last_date = last_date - PAUSE_MAX);
         let outage_until = |offset| {
-            let gap = date_at(now, offset).saturating_sub(store.origin() + store.clock() + pause_max);
+            let gap = date_at(now, offset).saturating_sub(last_date);
             // A wall clock may run as fast as a monotonic one.
             (store.clock() + gap - gap.div_ceil(DRIFT_DIVISOR)).saturating_sub(estimate)
         };

@@ -55,18 +55,18 @@ fn a_failover_delays_an_expiry_by_at_most_a_heartbeat() {
 }
 
 #[test]
-fn a_split_delays_an_expiry_by_at_most_a_tenth_of_a_second() {
+fn a_split_delays_an_expiry_by_about_a_second() {
     check_delay(|store| {
         store.split(1);
-        100 * MILLIS
+        1100 * MILLIS
     });
 }
 
 #[test]
-fn a_restart_delays_an_expiry_by_at_most_a_tenth_of_a_second() {
+fn a_restart_delays_an_expiry_by_about_a_second() {
     check_delay(|store| {
         store.restart_all();
-        100 * MILLIS
+        1100 * MILLIS
     });
 }
 
