@@ -27,6 +27,12 @@ fn write(redis: &mut Raw, prefix: &str, mib: usize, largest: usize) -> Vec<Strin
     errors
 }
 
+/// Requires most of the first nine pages to be gone. Eviction looks at samples, so it may miss any single key.
+fn assert_old_pages_evicted(redis: &mut Raw) {
+    let left = redis.ask(&["KEYS", "page:?"]);
+    assert!(left.matches("page:").count() < 5, "{left}");
+}
+
 #[test]
 #[ignore = "tests/run redis"]
 fn a_full_cache_is_healthy_and_its_figures_are_shown() {
@@ -43,7 +49,8 @@ fn a_full_cache_is_healthy_and_its_figures_are_shown() {
     let redis = &mut store.raw(0);
     assert_eq!(redis.ask(&["SET", "session", "kept"]), "+OK");
     assert_eq!(write(redis, "page:", 48, 100_000), [""; 0]);
-    assert_eq!(redis.ask(&["MGET", "session", "page:1"]), "*2 $4 kept $-1");
+    assert_old_pages_evicted(redis);
+    assert_eq!(redis.ask(&["MGET", "session", "page:absent"]), "*2 $4 kept $-1");
 
     let is_counted =
         |caches: &serde_json::Value| caches["keyspace_misses"] == 1 && caches["evicted_keys"] != 0;
@@ -85,7 +92,7 @@ fn a_held_lock_outlasts_the_cache_that_covers_it() {
     let options = LockOptions::new().label("migration").ttl(Duration::from_secs(3600)).no_wait();
     let _held = client.lock("lock", options.clone()).unwrap();
     assert_eq!(write(redis, "page:", 48, 100_000), [""; 0]);
-    assert_eq!(redis.ask(&["EXISTS", "page:1"]), ":0");
+    assert_old_pages_evicted(redis);
     assert!(matches!(client.lock("lock", options), Err(ClientError::LockHeld { .. })));
 }
 
