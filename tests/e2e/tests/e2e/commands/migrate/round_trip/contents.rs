@@ -89,7 +89,14 @@ impl Key {
     }
 
     fn comparable(&self, detail: Detail) -> Value {
-        if self.kind == "stream" { facts(&self.value, detail, i64::MAX) } else { self.value.clone() }
+        match &self.value {
+            value if self.kind == "stream" => facts(value, detail, i64::MAX),
+            // PFCOUNT caches its result in a HyperLogLog's header, and Redis announces no change for that.
+            Value::BulkString(bytes) if bytes.starts_with(b"HYLL") && bytes.len() >= 16 => {
+                Value::BulkString([&bytes[..8], &bytes[16..]].concat())
+            }
+            value => value.clone(),
+        }
     }
 }
 
