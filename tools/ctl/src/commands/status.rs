@@ -38,6 +38,7 @@ pub(crate) fn status(asked: &Asked, context: &Context) -> Result<Exit, Failure> 
     let mut connection = context.open_for_status()?;
     let view = match look(&mut connection, context.timeout) {
         Ok(view) => with_plans(checked(view, context)?, &mut connection, context),
+        Err(error) if needs_upgrade(&error) => return Err(context.failure(&error, false)),
         Err(error) => return unseen(&context.failure(&error, false), context),
     };
     let report = judge(&view);
@@ -102,8 +103,11 @@ pub(crate) fn look(connection: &mut Connection, limit: Duration) -> Result<View,
 
 /// Whether daemons have answered, but cannot be used.
 const fn is_refusal(error: &Error) -> bool {
-    error.is_cluster_conflict()
-        || matches!(error, Error::Unreachable(Wait::DaemonUpgrade | Wait::ClientUpgrade))
+    error.is_cluster_conflict() || needs_upgrade(error)
+}
+
+const fn needs_upgrade(error: &Error) -> bool {
+    matches!(error, Error::Unreachable(Wait::DaemonUpgrade | Wait::ClientUpgrade))
 }
 
 /// Reports the cluster as unavailable because no daemon answered.
