@@ -86,11 +86,11 @@ impl<'a> Hosts<'a> {
     }
 }
 
-/// How many of `replicas`, which are indexes into `nodes`, must move so that no host holds a majority of them.
-pub(super) fn excess(nodes: &[&NodeInfo], replicas: &[usize]) -> usize {
-    let hosts = || replicas.iter().map(|at| Host::of(nodes[*at]));
-    let most = hosts().map(|host| hosts().filter(|other| *other == host).count()).max().unwrap_or(0);
-    most.saturating_sub((replicas.len() / 2).max(1))
+/// How many of `replicas`, which are indexes into `nodes`, must leave the host of the node at `at` so that this host
+/// holds no majority of them.
+pub(super) fn excess(nodes: &[&NodeInfo], replicas: &[usize], at: usize) -> usize {
+    let own = replicas.iter().filter(|other| Host::of(nodes[**other]) == Host::of(nodes[at])).count();
+    own.saturating_sub((replicas.len() / 2).max(1))
 }
 
 /// Whether host separation keeps `candidate` out of a group of `degree` replicas that already has the replicas `kept`.

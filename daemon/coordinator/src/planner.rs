@@ -131,7 +131,8 @@ fn present(survey: &Survey<'_>) -> Vec<Present> {
     let is_outvoted =
         map.degree as usize <= SEPARATED_MIN && !meets_quota(separated) && meets_quota(SEPARATED_MIN);
     let degree = if is_outvoted { SEPARATED_MIN } else { separated };
-    let must_shrink = separated < directory_degree(candidates.len()) && excess(&survey.infos, &replicas) > 0
+    let must_shrink = separated < directory_degree(candidates.len())
+        && replicas.iter().any(|at| excess(&survey.infos, &replicas, *at) > 0)
         || is_outvoted && survey.all_fit(replicas.iter());
     let mut directory = Present { group: GroupId::DIRECTORY, view: map.directory.view, degree, replicas };
     if !survey.settled && !must_shrink {

@@ -286,9 +286,10 @@ impl<'a> Survey<'a> {
         Hosts::of((0..self.nodes.len()).filter(is_available).map(|at| self.infos[at]))
     }
 
-    /// Whether a change gives a host a majority, or enlarges one. A majority that already exists blocks no repair.
+    /// Whether a change gives a host a majority, or enlarges one. A majority that already exists blocks no repair, but
+    /// does not excuse one on another host.
     fn crowds(&self, current: &[usize], next: &[usize]) -> bool {
-        excess(&self.infos, next) > excess(&self.infos, current)
+        next.iter().any(|at| excess(&self.infos, next, *at) > excess(&self.infos, current, *at))
     }
 
     /// The next view of a group that is to have `degree` replicas.

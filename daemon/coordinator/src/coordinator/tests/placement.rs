@@ -239,6 +239,24 @@ fn repair_waits_for_a_third_host_and_explains_why() {
 }
 
 #[test]
+fn repair_does_not_hand_one_hosts_majority_to_another() {
+    let mut model = Model::new("aab", 1, 3);
+    model.join("bc");
+    model.completes_plans = false;
+    model.checks_hosts = false;
+    model.pass(3);
+    model.set_health('c', Health::Doubtful);
+    model.members.get_mut(&id(2)).unwrap().health = Health::Ended;
+    model.pass(30);
+    assert!(model.held_up().contains("one host a majority"), "{:?}", model.directory.plans());
+    model.set_health('c', Health::Alive);
+    model.completes_plans = true;
+    model.checks_hosts = true;
+    model.pass(30);
+    assert_eq!(model.counts(), [1, 0, 1, 0, 1]);
+}
+
+#[test]
 fn removing_a_lost_hosts_nodes_lets_the_repair_use_two_hosts() {
     let mut model = Model::new("abcabc", 8, 3);
     model.set_health('c', Health::Silent);
