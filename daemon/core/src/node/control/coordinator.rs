@@ -186,7 +186,15 @@ impl CoordinatorRole {
             _ => return Some(Decision::Reply(AdminReply::Plans(self.coordinator.plans(cx.now, directory)))),
         };
         let members = member_statuses(cx, cluster, directory);
-        let health = members.iter().map(|(node, member)| (*node, member.health)).collect();
+        let mut health: SortedMap<_, _> =
+            members.iter().map(|(node, member)| (*node, member.health)).collect();
+        // `status` shows a crash seconds before gossip confirms it. A removal waits for that, instead of being refused.
+        if let Order::Remove { node, .. } = order
+            && health.get(node) == Some(&Health::Alive)
+            && !cluster.liveness(cx.now, cx.transport).is_live(*node)
+        {
+            health.insert(*node, Health::Doubtful);
+        }
         let preview = |command| match self.coordinator.foresee(directory, &health, command) {
             Ok(plans) => AdminReply::Plans(plans),
             Err(rejection) => AdminReply::Refused(rejection.to_string()),
