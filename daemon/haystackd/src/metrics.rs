@@ -73,6 +73,15 @@ impl Snapshot {
         self.outage().or_else(|| self.measures.is_shunned.then(|| reason.to_owned()))
     }
 
+    /// What keeps the daemon from being ready.
+    fn awaited(&self) -> String {
+        match (self.measures.waits_for.as_str(), self.measures.unready) {
+            ("", Some(reason)) => reason.to_string(),
+            ("", None) => "waiting for leaders and replicas".to_owned(),
+            (waits_for, _) => waits_for.to_owned(),
+        }
+    }
+
     /// Like [`Self::refusal`], whether or not the daemon is shunned.
     fn outage(&self) -> Option<String> {
         Some(match &self.redis {
@@ -86,7 +95,7 @@ impl Snapshot {
             Some(_) if self.mode.restore.is_some() => "a restore is in progress".to_owned(),
             Some(_) if self.mode.awaits_restore => self.measures.waits_for.clone(),
             Some(_) if self.measures.standing != Standing::Member => {
-                format!("the daemon is starting: {}", self.measures.waits_for)
+                format!("the daemon is starting: {}", self.awaited())
             }
             Some(_) if let Some(reason) = self.mode.level.obstacle() => reason,
             Some(_) if !self.measures.waits_for.is_empty() => self.measures.waits_for.clone(),
@@ -171,11 +180,7 @@ impl Server {
                 Err(error) => Answer::text(500, &format!("{error}\n")),
             },
             "/readyz" if !snapshot.ready => {
-                let waits_for = match snapshot.measures.waits_for.as_str() {
-                    "" => "waiting for leaders and replicas",
-                    waits_for => waits_for,
-                };
-                Answer::text(503, &format!("not ready: {waits_for}\n"))
+                Answer::text(503, &format!("not ready: {}\n", snapshot.awaited()))
             }
             // For the status page, to which a daemon without a Redis port is no failure.
             "/refusal.txt" => Answer::text(200, &snapshot.redis.and(snapshot.refusal()).unwrap_or_default()),

@@ -17,6 +17,7 @@ use haystack_wire::sorted::SortedMap;
 use super::control::Control;
 use super::router::{Latencies, Router};
 use super::transport::Transport;
+use super::types::Unready;
 use super::worker::Worker;
 use crate::group::Group;
 use crate::stats::{Counter, Durations, Stats};
@@ -28,8 +29,10 @@ use crate::store::Store;
 pub struct Metrics {
     /// The node's phase.
     pub standing: Standing,
-    /// Why the node is not ready, or what an administrator must resolve. Empty if all is well.
+    /// What keeps the node from being a member, or what an administrator must resolve. Empty if nothing does.
     pub waits_for: String,
+    /// Why the node is not ready, unless it is.
+    pub unready: Option<Unready>,
     /// What the node has found about itself.
     pub findings: Vec<Finding>,
     /// Whether the node is impaired, and another daemon can take its Redis clients.
@@ -123,10 +126,8 @@ impl Source<'_> {
         let cluster = self.control.cluster();
         Metrics {
             standing: cluster.phase(),
-            waits_for: match (cluster.waits_for(self.transport), self.control.readiness()) {
-                (text, Err(reason)) if text.is_empty() => reason.to_string(),
-                (text, _) => text,
-            },
+            waits_for: cluster.waits_for(self.transport),
+            unready: self.control.readiness().err(),
             findings: cluster.checkups().findings_of(now, cluster.me()).collect(),
             sheds_clients: cluster.sheds_clients(),
             is_shunned: cluster.primary().shuns(cluster.me()),
