@@ -70,7 +70,9 @@ fn lock_forwards_signals_and_kills_the_children_of_a_terminated_command() {
 #[ignore = "tests/run e2e: needs script(1)"]
 fn locked_command_can_read_the_terminal_and_receives_ctrl_c_once() {
     let cluster = &cluster();
-    let script = r#"trap "echo got interrupt" INT; read a </dev/tty; echo got $a; until read b; do :; done; echo got $b"#;
+    // The shell polls for the signal, because one that arrives just before a `read` runs its trap only after that `read`.
+    let script = r#"trap "echo got interrupt; seen=1" INT; read a </dev/tty; echo got $a
+        until [ "$seen" ]; do sleep 0.1; done; read b; echo got $b"#;
     let locked = lock(cluster, "job --ttl 1h", script);
     let words = [locked.get_program()].into_iter().chain(locked.get_args());
     let line: String = words.map(|word| format!(" '{}'", word.display())).collect();

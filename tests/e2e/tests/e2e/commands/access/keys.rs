@@ -58,7 +58,9 @@ fn running_commands_follow_their_key_file_and_say_when_it_is_outdated() {
     let hosts = Hosts::start();
     hosts.issue_key("client.key");
     hosts.issue_key("late.key");
-    let [watch, late] = ["client.key", "late.key"].map(|key| spawn(&mut hosts.command(key, "watch config")));
+    let watch = spawn(&mut hosts.command("client.key", "watch config"));
+    // A watch reports lost contact only after its timeout, so this one must be shorter than the test's.
+    let late = spawn(&mut hosts.command("late.key", "watch config --timeout 30"));
     let events = spawn(&mut hosts.command("late.key", "events --follow"));
     let lock = spawn(hosts.command("client.key", "lock leader --ttl 2min -- sh -c").arg("echo held; read _"));
     watch.logs_until("watching");
