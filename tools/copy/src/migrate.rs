@@ -60,7 +60,9 @@ pub struct Migration {
     pub follow: bool,
     /// Whether an import disregards the possible writers that remain connected to the source.
     pub ignore_clients: bool,
-    /// Whether to empty a database, or to keep possible leftovers of an earlier import, without confirmation.
+    /// Whether a followed import keeps the keys that may be stale copies of an earlier import.
+    pub keep_leftovers: bool,
+    /// Whether to empty a database without confirmation.
     pub yes: bool,
     /// The cluster's database, if its number differs from Redis's.
     pub db: Option<Database>,

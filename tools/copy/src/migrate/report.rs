@@ -118,7 +118,7 @@ impl Cause {
                 "leftover",
                 "only in the cluster, which seems to hold an earlier import, so the source may have deleted them since. \
                  Start again with --mirror to delete them all. If some are the cluster's own, delete the others, and \
-                 start again with --yes",
+                 start again with --keep-leftovers",
             ),
             Self::ConsumerGroups => (
                 "consumer_groups",

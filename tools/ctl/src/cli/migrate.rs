@@ -34,6 +34,9 @@ pub(crate) struct Import {
     /// Neither wait for the source's other clients, nor warn of them. Their later writes are NOT copied
     #[structopt(long)]
     pub(crate) ignore_clients: bool,
+    /// With --follow, keep the keys that only the cluster has, even if they may be left from an earlier import
+    #[structopt(long, requires = "follow", conflicts_with = "mirror")]
+    pub(crate) keep_leftovers: bool,
     #[structopt(flatten)]
     pub(crate) migration: Migration,
 }
@@ -48,8 +51,7 @@ pub(crate) struct Migration {
     /// the locks of native clients
     #[structopt(long)]
     pub(crate) mirror: bool,
-    /// Do not ask for confirmation when --mirror would empty databases of the destination. With `import --follow`,
-    /// also keep the keys that may be left from an earlier import
+    /// Do not ask for confirmation when --mirror would empty databases of the destination
     #[structopt(long)]
     pub(crate) yes: bool,
     /// The cluster's database, from 0 to 15 [default: the same number as in Redis]
@@ -140,7 +142,12 @@ pub(super) fn expand_host_flag(args: impl IntoIterator<Item = OsString>) -> Vec<
 
 impl From<&Import> for haystack_copy::migrate::Migration {
     fn from(asked: &Import) -> Self {
-        Self { follow: asked.follow, ignore_clients: asked.ignore_clients, ..(&asked.migration).into() }
+        Self {
+            follow: asked.follow,
+            ignore_clients: asked.ignore_clients,
+            keep_leftovers: asked.keep_leftovers,
+            ..(&asked.migration).into()
+        }
     }
 }
 
@@ -151,6 +158,7 @@ impl From<&Migration> for haystack_copy::migrate::Migration {
             mirror: asked.mirror,
             follow: false,
             ignore_clients: false,
+            keep_leftovers: false,
             yes: asked.yes,
             db: asked.db,
             prefix: asked.prefix.clone(),

@@ -62,7 +62,7 @@ impl Others {
     pub(super) fn new(asked: &Migration, databases: BTreeSet<Database>) -> Self {
         Self {
             may_overwrite: asked.overwrite || asked.mirror,
-            keeps_leftovers: asked.yes,
+            keeps_leftovers: asked.keep_leftovers,
             may_delete: false,
             has_shared: false,
             equal: HashSet::new(),

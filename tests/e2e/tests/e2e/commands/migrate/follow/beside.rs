@@ -15,7 +15,7 @@ fn other_keys_stay_and_may_change_while_the_copies_follow_the_source() {
     let mut redis = Redis::start(&[]);
     call::<()>(&mut ours, "MSET config 1 idle 1 equal v");
     redis.run("MSET equal v session v; SELECT 1; SET other v; SELECT 0");
-    let follower = Follower::spawn(&cluster, &format!("{} --overwrite --yes", redis.address));
+    let follower = Follower::spawn(&cluster, &format!("{} --overwrite --keep-leftovers", redis.address));
     assert!(follower.until("ready:").contains("keeping 2 keys"));
     ["SET config 2", "SET new 1", "SET brief 1", "DEL brief"].iter().for_each(|it| call(&mut ours, it));
     // The feed does not tell in which database these names have changed.
@@ -43,7 +43,7 @@ fn a_name_on_both_sides_is_replaced_only_on_request_and_never_after_another_clie
     assert_eq!(call::<[String; 2]>(&mut ours, "MGET both later"), ["ours", "ours"]);
 
     for lines in [["SET later live", "PING"], ["SET new live", "SET new theirs"]] {
-        let follower = Follower::start(&cluster, &format!("{} --overwrite --yes", redis.address));
+        let follower = Follower::start(&cluster, &format!("{} --overwrite --keep-leftovers", redis.address));
         assert_eq!(call::<[String; 2]>(&mut ours, "MGET both later"), ["ours", "theirs"]);
         call::<()>(&mut ours, lines[0]);
         redis.run(lines[1]);
@@ -99,7 +99,7 @@ fn a_rerun_keeps_no_copy_of_a_deleted_key_unasked() {
     redis.run("MSET revoked v session v later v");
     drop(Follower::start(&cluster, &redis.address));
     redis.run("DEL revoked");
-    for flag in ["", " --overwrite"] {
+    for flag in ["", " --overwrite --yes"] {
         let report = Follower::spawn(&cluster, &format!("{}{flag}", redis.address)).give_up();
         assert_eq!(problems(&report), json!({ "leftover": 1 }));
     }
