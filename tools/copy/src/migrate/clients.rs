@@ -23,7 +23,7 @@ pub(super) struct Writers {
     pub(super) count: u64,
     named: Vec<String>,
     /// Whether a server has refused `CLIENT LIST`, so that all its other connections count.
-    has_unlisted: bool,
+    pub(super) has_unlisted: bool,
 }
 
 impl Writers {

@@ -5,7 +5,7 @@
 
 use haystack_client::AdminTarget;
 use haystack_wire::database::Database;
-use haystack_wire::message::caches::{CacheRules, CacheUsage};
+use haystack_wire::message::caches::{CacheRules, CacheUsage, Scope};
 use redis::{InfoDict, cmd};
 
 use super::server::Server;
@@ -73,8 +73,11 @@ impl ClusterEvictions {
         Ok(())
     }
 
-    pub(super) const fn has_evicted(&self) -> bool {
+    /// Whether a key with `prefix` may be among the evicted ones.
+    pub(super) fn has_evicted_in(&self, database: Database, prefix: &[u8]) -> bool {
+        let overlaps = |scope: &Scope| scope.prefix.starts_with(prefix) || prefix.starts_with(&scope.prefix);
         self.has_evicted
+            && self.rules.iter().any(|rule| rule.scope.database == database && overlaps(&rule.scope))
     }
 
     /// Whether a rule lets a stored key be evicted.

@@ -199,18 +199,26 @@ impl Topology {
         let name = &self.remote.name;
         self.lost.retain(|it| self.replicas.contains(it) && !primary.replicas.contains(it));
         for address in self.replicas.iter().filter(|it| !primary.replicas.contains(it)) {
-            match self.ask_replica(address).ok() {
-                Some(info) if info.get::<String>("run_id") == primary.run_id => {}
-                Some(info) if info.get::<String>("role").is_some_and(|role| role == "master") => {
+            match self.ask_replica(address) {
+                Ok(info) if info.get::<String>("run_id") == primary.run_id => {}
+                Ok(info) if info.get::<String>("role").is_some_and(|role| role == "master") => {
                     let message = format!(
                         "the replica {address} of {name} has become a primary. If the applications have failed over to \
                          it, name it instead"
                     );
                     return Err(Failure::new(Exit::No, message));
                 }
-                Some(_) => {}
-                None if self.lost.contains(address) => {}
-                None => {
+                Ok(_) => {}
+                Err(error) if error.code() == Some("NOAUTH") => {
+                    let message = format!(
+                        "{name} has lost its replica {address}, and the import cannot tell whether that has become a \
+                         primary: it logs in there only with `+client|list` and without a tunnel. Check that no \
+                         application has failed over to it, and start again"
+                    );
+                    return Err(Failure::new(Exit::No, message));
+                }
+                Err(_) if self.lost.contains(address) => {}
+                Err(_) => {
                     self.lost.push(address.clone());
                     say(&format!(
                         "warning: {name} has lost its replica {address}. Check that no application has failed over to it"

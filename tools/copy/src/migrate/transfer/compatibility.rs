@@ -110,7 +110,7 @@ impl Transfer<'_> {
         classes
     }
 
-    fn warn_once(&mut self, warning: String) {
+    pub(super) fn warn_once(&mut self, warning: String) {
         if !self.warnings.contains(&warning) {
             self.meter.say(&format!("warning: {warning}"));
             self.warnings.insert(warning);

@@ -53,6 +53,9 @@ const PASSES_MAX: u32 = 5;
 /// The size of a small store can halve in ordinary use.
 const FEW_KEYS: u64 = 100;
 
+/// Keys of the source, by their database in the cluster and their name.
+type Keys = BTreeSet<(Database, Bytes)>;
+
 pub(in super::super) struct Follower<'t, 'a> {
     transfer: &'t mut Transfer<'a>,
     source: Source,
@@ -238,8 +241,12 @@ impl<'t, 'a> Follower<'t, 'a> {
     }
 
     fn round(&mut self) -> Result<(), Failure> {
-        let names = self.backlog.admit(self.source.feed.take()?.into_keys().collect(), now());
-        self.copy_named(names)?;
+        let changed = Vec::from_iter(self.source.feed.take()?.into_keys());
+        let due = self.backlog.admit(changed.clone(), now());
+        // A deletion does not rest, since another key may have taken over the contents.
+        let mut present = self.delete_named(changed.into_iter().chain(due.iter().cloned()))?;
+        present.retain(|(_, name)| !self.backlog.has(name));
+        self.copy_present(&present)?;
         self.guard_cluster()
     }
 
@@ -263,12 +270,30 @@ impl<'t, 'a> Follower<'t, 'a> {
 
     /// Copies the keys with these names, in every database.
     fn copy_named(&mut self, names: impl IntoIterator<Item = Bytes>) -> Result<(), Failure> {
+        // All deletions come first, so that a renamed or moved key needs its memory only once.
+        let present = self.delete_named(names)?;
+        self.copy_present(&present)
+    }
+
+    /// Deletes the keys with these names that the source lacks, and returns the others.
+    fn delete_named(&mut self, names: impl IntoIterator<Item = Bytes>) -> Result<Keys, Failure> {
+        let mut present = Keys::new();
         self.visit_named(names, |this, server, database, names| {
-            // Deletions come first, so that a renamed key needs its memory only once.
             let mut found = server.look_up(names.to_vec())?;
             let absent = Vec::from_iter(found.extract_if(.., |it| it.1 == Presence::Absent).map(|it| it.0));
-            let others = Vec::from_iter(found.into_iter().map(|it| it.0));
-            [absent, others].iter().try_for_each(|names| this.copy(server, database, names))
+            present.extend(found.into_iter().map(|(name, _)| (database, name)));
+            this.copy(server, database, &absent)
+        })?;
+        Ok(present)
+    }
+
+    fn copy_present(&mut self, keys: &Keys) -> Result<(), Failure> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        self.visit_named(keys.iter().map(|(_, name)| name.clone()), |this, server, database, names| {
+            let names = names.iter().filter(|name| keys.contains(&(database, Bytes::clone(name))));
+            this.copy(server, database, &Vec::from_iter(names.cloned()))
         })
     }
 

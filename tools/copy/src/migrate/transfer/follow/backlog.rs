@@ -58,6 +58,11 @@ impl Backlog {
         names
     }
 
+    /// Whether a changed name waits for its rest to end.
+    pub(super) fn has(&self, name: &Bytes) -> bool {
+        self.changed.contains(name)
+    }
+
     /// Removes the changed names, whether or not they have rested.
     pub(super) fn take(&mut self) -> HashSet<Bytes> {
         std::mem::take(&mut self.changed)

@@ -210,7 +210,11 @@ impl Follower<'_, '_> {
                     problems.remove(&key);
                     let Some(&version) = versions.get(&key) else { continue };
                     match self.guard.origin(&key, version) {
-                        Origin::Earlier if !self.transfer.report.is_mirror => {}
+                        Origin::Earlier if !self.transfer.report.is_mirror => {
+                            problems.extend(
+                                self.others.suspects_leftovers().then(|| (key, Cause::Leftover.into())),
+                            );
+                        }
                         // The feed may have named a key of another database, so this one may be the cluster's own.
                         Origin::Earlier if !self.others.may_delete => self.defer_deletion(database, &name)?,
                         Origin::Own | Origin::Earlier => drop(obsolete.insert(key, version)),

@@ -184,11 +184,10 @@ impl Follower<'_, '_> {
         // These follow the count, so that they know of every key that it has met or missed.
         self.check_cluster()?;
         self.transfer.evictions.update(self.transfer.context)?;
-        if self.transfer.evictions.has_evicted() {
-            return Ok(None);
-        }
         let mut expected = BTreeMap::<Database, u64>::new();
-        for lane in &self.source.lanes {
+        for lane in
+            self.source.lanes.iter().filter(|it| !self.transfer.evictions.has_evicted_in(it.database, b""))
+        {
             *expected.entry(lane.database).or_default() += survey.size(lane.node, lane.number).permanent();
         }
         Ok(counts.into_iter().find_map(|(database, size)| {

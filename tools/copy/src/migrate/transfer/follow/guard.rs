@@ -122,12 +122,12 @@ impl Guard {
         });
         let is_complete = is_complete.map_err(|error| transfer.context.failure(&error, false))?;
         self.written.clear();
-        if !is_complete && !transfer.evictions.has_evicted() {
+        if !is_complete && !self.has_evicted(transfer) {
             transfer.evictions.update_rules(transfer.context)?;
         } else if !maybe_evicted.is_empty() {
             transfer.evictions.update(transfer.context)?;
         }
-        let has_evicted = transfer.evictions.has_evicted();
+        let has_evicted = self.has_evicted(transfer);
         self.changed.extend(maybe_evicted.into_iter().filter(|_| !has_evicted));
         if self.foreign.len() > FOREIGN_MAX {
             let message = format!(
@@ -147,6 +147,11 @@ impl Guard {
         self.may_lack_copies |= !has_evicted;
         self.unaudited.get_or_insert(Unaudited { start, versions: HashSet::new() });
         Ok(())
+    }
+
+    /// Whether the cluster may have evicted a selected key.
+    fn has_evicted(&self, transfer: &Transfer<'_>) -> bool {
+        self.databases.iter().any(|database| transfer.evictions.has_evicted_in(*database, transfer.prefix))
     }
 
     /// Who wrote a version that was read before the latest [check](Self::check).

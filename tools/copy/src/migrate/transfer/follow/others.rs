@@ -78,7 +78,17 @@ impl Others {
     /// The number of keys in each database that may be stale copies, unless the operator has chosen to keep them.
     pub(super) fn leftovers(&self) -> Vec<(Database, u64)> {
         let counts = self.unshared.iter().map(|(database, keys)| (*database, *keys));
-        counts.filter(|(_, keys)| *keys > 0 && self.has_shared && !self.keeps_leftovers).collect()
+        counts.filter(|(_, keys)| *keys > 0 && self.suspects_leftovers()).collect()
+    }
+
+    /// Whether a key from before the import fails it if the source lacks that key.
+    pub(super) const fn suspects_leftovers(&self) -> bool {
+        self.has_shared && !self.keeps_leftovers
+    }
+
+    /// Whether the import depends on keys that it may not replace, and that are equal so far.
+    pub(super) fn has_equal_keys(&self) -> bool {
+        !self.equal.is_empty()
     }
 
     fn note_equal(&mut self, key: &[u8]) -> Result<(), Failure> {
@@ -239,14 +249,16 @@ impl Follower<'_, '_> {
         for name in earlier.iter().filter(|name| !unequal.contains(name)) {
             self.others.note_equal(&database.key(name))?;
         }
-        for (names, problem) in
-            [(locks, Cause::Conflict.with("a lock")), (differing, Problem::from(Cause::Conflict))]
-        {
+        for (names, are_locks) in [(locks, true), (differing, false)] {
+            let conflict =
+                if are_locks { Cause::Conflict.with("a lock") } else { Problem::from(Cause::Conflict) };
             for (name, presence) in server.look_up(names)? {
                 self.others.has_kept = true;
                 if presence != Presence::Absent || self.others.equal.contains(&xxh3_64(&database.key(&name)))
                 {
-                    self.problems.insert(database, &name, problem.clone())?;
+                    self.problems.insert(database, &name, conflict.clone())?;
+                } else if !are_locks && self.others.suspects_leftovers() {
+                    self.problems.insert(database, &name, Cause::Leftover.into())?;
                 }
             }
         }

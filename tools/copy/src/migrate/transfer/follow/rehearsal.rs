@@ -53,6 +53,13 @@ impl Follower<'_, '_> {
             return Ok(());
         }
         self.name_writers()?;
+        if self.others.has_equal_keys() {
+            self.transfer.warn_once(
+                "the cluster already has some of the source's keys, so the import fails if one of them changes. To \
+                 replace them then, start again with --overwrite or --mirror"
+                    .to_owned(),
+            );
+        }
         self.readiness.is_ready = true;
         self.readiness.shown.clear();
         let expected = self.expected_pause();

@@ -17,6 +17,14 @@ impl Follower<'_, '_> {
             return Ok(());
         }
         let writers = self.source.writers()?;
+        // Sentinels subscribe to a channel, as the follower does. They never disconnect, and a script cannot overrule that.
+        let may_have_sentinels =
+            self.source.survey().0.iter().any(|it| it.topics > 1 && !it.replicas.is_empty());
+        if writers.has_unlisted && may_have_sentinels && !self.cue.is_attended() {
+            let message = "the source may have Sentinels, but refuses CLIENT LIST, so they would count as writers. Grant \
+                           the user `+client|list`, or add --ignore-clients";
+            return Err(Failure::new(Exit::No, message));
+        }
         if !writers.is_empty() {
             self.transfer.meter.say(&format!(
                 "{writers}\nThe import finishes only once they have disconnected, unless it runs with --ignore-clients"

@@ -112,13 +112,28 @@ fn a_rerun_keeps_no_copy_of_a_deleted_key_unasked() {
 
 #[test]
 #[ignore = "tests/run e2e: needs redis-server"]
+fn a_rerun_keeps_no_queue_that_the_source_drains_meanwhile() {
+    let (cluster, _) = with_redis_port(&[]);
+    let mut redis = Redis::start(&[]);
+    redis.run("SET config v; RPUSH queue a b");
+    drop(Follower::start(&cluster, &redis.address));
+    redis.run("LPOP queue");
+    let follower = Follower::spawn(&cluster, &redis.address);
+    follower.until("would end with status 1");
+    redis.run("LPOP queue");
+    assert_eq!(problems(&follower.finish(1)), json!({ "leftover": 1 }));
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn an_equal_key_remains_the_clusters_own() {
     let (cluster, mut ours) = with_redis_port(&[]);
     let mut redis = Redis::start(&[]);
     let line = "MSET changed v deleted v same v";
     call::<()>(&mut ours, line);
     redis.run(line);
-    let follower = Follower::start(&cluster, &redis.address);
+    let follower = Follower::spawn(&cluster, &redis.address);
+    assert!(follower.until("ready:").contains("start again with --overwrite"));
     redis.run("SET changed w; DEL deleted");
     let report = follower.finish(1);
     assert_eq!((problems(&report), &report["copied"]), (json!({ "conflict": 2 }), &json!(0)));
@@ -131,8 +146,13 @@ fn traffic_that_displaces_the_clusters_changes_costs_only_a_pass() {
     let (cluster, mut ours) = with_redis_port(&["--memory-limit", "8MiB"]);
     let mut redis = Redis::start(&[]);
     redis.run("MSET a 1 b 1");
-    let follower = Follower::start(&cluster, &redis.address);
+    ok(&cluster, "cache add --db 1");
+    let follower = Follower::start(&cluster, &format!("{}/0", redis.address));
     follower.unnoticed(|| {
+        // Evictions in another database excuse no missing copy.
+        call::<()>(&mut ours, "SELECT 1");
+        caches::write_pages(&mut ours, "page", 150);
+        call::<()>(&mut ours, "SELECT 0");
         call::<()>(&mut ours, "DEL a");
         // Both names have the same slot, and so the same history.
         let line = format!("SET {{a}}other {}", "x".repeat(200_000));

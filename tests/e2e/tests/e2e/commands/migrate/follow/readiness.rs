@@ -52,6 +52,20 @@ fn a_client_that_stays_fails_the_import_unless_the_operator_consents() {
 
 #[test]
 #[ignore = "tests/run e2e: needs redis-server"]
+fn a_script_is_never_told_to_stop_its_writers_if_sentinels_would_count_as_such() {
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
+    let _replica = redis.replica();
+    let mut sentinel = redis.connect();
+    let mut subscription = sentinel.as_pubsub();
+    subscription.subscribe("__sentinel__:hello").unwrap();
+    redis.run("ACL SETUSER default -client|list; SET k v");
+    let follower = Follower::spawn_strict(&cluster, &redis.address);
+    assert!(message(&follower.end(1)).contains("may have Sentinels"));
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn a_queue_that_fits_only_once_is_copied_again() {
     let (cluster, mut ours) = with_redis_port(&["--memory-limit", "8MiB"]);
     let mut redis = Redis::start(&[]);
@@ -59,8 +73,14 @@ fn a_queue_that_fits_only_once_is_copied_again() {
     let follower = Follower::start(&cluster, &redis.address);
     redis.run("RPUSH queue last");
     until_reply(&mut ours, "LINDEX queue -1", Some("last"));
-    redis.run("RENAME queue jobs");
+    redis.run("RENAME queue moved");
+    until_reply(&mut ours, "LINDEX moved -1", Some("last"));
+    redis.run("MOVE moved 1");
+    call::<()>(&mut ours, "SELECT 1");
+    until_reply(&mut ours, "LINDEX moved -1", Some("last"));
+    follower.unnoticed(|| redis.run("SELECT 1; RENAME moved jobs; MOVE jobs 0"));
     follower.finish(0);
+    call::<()>(&mut ours, "SELECT 0");
     assert_eq!(call::<u64>(&mut ours, "LLEN jobs"), 481);
 }
 
@@ -164,7 +184,8 @@ fn a_lost_replica_gets_the_password_only_without_a_tunnel() {
         let follower = Follower::start(&cluster, &format!("mover:secret@{address}"));
         replica.run("REPLICAOF NO ONE");
         // Neither needs the cue.
-        follower.until(if has_tunnel { "has lost its replica" } else { "has become a primary" });
+        let expected = if has_tunnel { "cannot tell whether" } else { "has become a primary" };
+        assert!(message(&follower.end(1)).contains(expected));
         let commands = call::<String>(&mut replica.connection, "INFO commandstats");
         assert_eq!(commands.contains("cmdstat_auth"), !has_tunnel, "{commands}");
     }
