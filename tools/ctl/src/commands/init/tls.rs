@@ -32,6 +32,8 @@ const CERTIFICATE_DAYS: u32 = 730;
 const RENEWAL_DAYS: u32 = 365;
 /// Replacing the authority means changing every application.
 const AUTHORITY_DAYS: u32 = 36_530;
+/// 2026-01-01. Every first authority is valid from this date, so that one from a stray `init` passes for no successor.
+const FIRST_AUTHORITY_DATE: Duration = Duration::from_secs(1_767_225_600);
 const AUTHORITY_NAME: &str = "stormy-haystack CA";
 
 /// The cluster's certificate authority, as PEM. During a rotation the texts have two entries, and the first key signs.
@@ -52,11 +54,13 @@ impl Authority {
 
     fn of_key(key: &KeyPair, predecessor: Option<&Self>) -> Result<Self, Failure> {
         let mut params = authority_params(key);
-        // Hosts tell the later of two authorities by this time, so it must grow whatever the clock says.
-        if let Some([first, _]) = predecessor.and_then(|it| validity(&it.certificate)) {
-            params.not_before =
-                params.not_before.max(OffsetDateTime::UNIX_EPOCH + first + Duration::from_secs(1));
-        }
+        // Hosts tell the later of two authorities by this time, so a rotation must raise it whatever the clock says.
+        params.not_before = match predecessor.and_then(|it| created(&it.certificate)) {
+            Some(earlier) => {
+                params.not_before.max(OffsetDateTime::UNIX_EPOCH + earlier + Duration::from_secs(1))
+            }
+            None => params.not_before.min(OffsetDateTime::UNIX_EPOCH + FIRST_AUTHORITY_DATE),
+        };
         let certificate = params.self_signed(key).map_err(cannot_issue)?;
         Ok(Self {
             certificate: pem("CERTIFICATE", certificate.der()),
@@ -410,10 +414,18 @@ mod tests {
         params.not_before -= DAY;
         let certificate = pem("CERTIFICATE", params.self_signed(&key).unwrap().der());
         let mut old = Authority { certificate, key: String::new() };
-        let new = Authority::generate().unwrap();
+        let new = Authority::generate().unwrap().successor().unwrap();
         assert!(old.predates(&new) && !new.predates(&old) && !old.predates(&old));
         old.certificate += &new.certificate;
         assert!(!old.predates(&new));
+    }
+
+    #[test]
+    fn an_authority_from_a_later_init_succeeds_no_other() {
+        let rotated = Authority::generate().unwrap().successor().unwrap();
+        let stray = Authority::generate().unwrap();
+        assert_eq!(created(&stray.certificate), Some(FIRST_AUTHORITY_DATE));
+        assert!(!rotated.predates(&stray));
     }
 
     #[test]
