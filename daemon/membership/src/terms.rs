@@ -100,7 +100,9 @@ fn lacks_given_address(own: &[Term], peers: &[&[Term]]) -> bool {
     let holds = |terms: &[Term], at| values(terms, Concern::CertificateAddress).nth(at) == Some(1);
     let has_sentinel = |terms: &[Term]| values(terms, Concern::Sentinel).next().is_some();
     let is_given = holds(own, 1) || has_sentinel(own) || peers.iter().any(|terms| has_sentinel(terms));
-    is_given && !holds(own, 0) && peers.iter().any(|terms| holds(terms, 0))
+    // A certificate from another authority is no model: clients may reject it anyway.
+    let issuer = |terms: &[Term]| values(terms, Concern::CertificateIssuer).next();
+    is_given && !holds(own, 0) && peers.iter().any(|terms| holds(terms, 0) && issuer(terms) == issuer(own))
 }
 
 /// A name that different certificates have in common is not one host's own, so clients may use it for any host.
@@ -189,6 +191,8 @@ mod tests {
         let sentinel = Term { concern: Concern::Sentinel, value: 7 };
         assert_eq!(compare(&[lacking, sentinel], &[&[covering]]), [Finding::of(concern)]);
         assert_eq!(compare(&[lacking], &[&[covering], &[sentinel]]), [Finding::of(concern)]);
+        let [ours, foreign] = [1, 2].map(|value| Term { concern: Concern::CertificateIssuer, value });
+        assert_eq!(compare(&[lacking, sentinel, ours], &[&[covering, foreign]]), []);
     }
 
     #[test]

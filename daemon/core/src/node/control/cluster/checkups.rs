@@ -185,7 +185,10 @@ impl Checkups {
             heard.filter_map(|node| Some(&self.checkup_of(now, *node)?.terms[..])).collect();
         let mut findings = terms::compare(&self.terms, &peers);
         if now < self.changing_until {
-            findings.retain(|finding| !matches!(finding.concern, Concern::Users | Concern::Keys));
+            // A change that is on its way explains only a new difference. An older one must keep clients away.
+            let is_known = |concern| self.findings.iter().any(|old| old.concern == concern);
+            findings
+                .retain(|it| !matches!(it.concern, Concern::Users | Concern::Keys) || is_known(it.concern));
         }
         findings.extend(self.health.clock_finding(now));
         findings.extend(self.health.loss_finding());

@@ -24,6 +24,12 @@ fn other_and_ignored_users_are_reported_until_the_advice_is_followed() {
     hosts.until_advised("n1", "has other Redis users", &["`haystackctl user`", "the same users file"]);
     until_refused(&hosts.password);
     hosts.until_offered("n1", false);
+    // Another change of the shared configuration does not excuse the difference.
+    hosts.ctl("cache add --db 9");
+    for _ in 0..20 {
+        hosts.ctl("cache list");
+        assert_eq!(metrics::get(&hosts.ports("n1").metrics, "/servingz").0, 503);
+    }
     copy_file();
     hosts.until_cured();
     hosts.until_offered("n1", true);
