@@ -48,8 +48,8 @@ fn groups(map: &PartitionMap) -> impl Iterator<Item = GroupId> {
     std::iter::once(GroupId::DIRECTORY).chain(map.partitions.iter().map(|part| part.group))
 }
 
-/// The main site, if the cluster has exactly two zones. It is the zone that holds a majority of every group while the other
-/// has a replica to promote, or else the preferred zone.
+/// The main site, if the cluster has exactly two zones. It is the zone that holds a majority of every group, or else the
+/// preferred zone, provided that the other has a replica to promote.
 ///
 /// A site that has just been promoted holds all replicas. It is no main site, since it must restart without the lost one.
 fn main_zone<'a>(map: &'a PartitionMap, preferred: &'a [String]) -> Option<&'a str> {
@@ -61,10 +61,10 @@ fn main_zone<'a>(map: &'a PartitionMap, preferred: &'a [String]) -> Option<&'a s
     let placements = || groups(map).filter_map(|group| map.replicas_of(group));
     let dominates = |zone: &&str| {
         placements().all(|nodes| 2 * nodes.iter().filter(|node| is_in(zone, node)).count() > nodes.len())
-            && placements().flatten().any(|node| !is_in(zone, node))
     };
-    let first_preferred = || preferred.iter().map(String::as_str).find(|zone| zones.contains(zone));
-    zones.iter().copied().find(dominates).or_else(first_preferred)
+    let first_preferred = preferred.iter().map(String::as_str).find(|zone| zones.contains(zone));
+    let mut candidates = zones.iter().copied().filter(dominates).chain(first_preferred);
+    candidates.find(|zone| placements().flatten().any(|node| !is_in(zone, node)))
 }
 
 impl Cluster {

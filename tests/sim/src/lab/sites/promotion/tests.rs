@@ -9,6 +9,7 @@ use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::health::Concern;
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::plan::Plans;
+use haystack_wire::message::shared::Change;
 
 use super::*;
 use crate::lab::{administer, finish};
@@ -117,6 +118,25 @@ fn a_restarted_host_of_the_second_site_answers_only_for_itself() -> Check {
     MAIN.into_iter().for_each(|at| sim.world.restart(at));
     sim.pass(5 * SECONDS)?;
     assert!(sim.world.nodes().all(|(_, node)| node.readiness() != Err(Unready::AwaitsSite)));
+    Ok(())
+}
+
+#[test]
+fn a_promoted_site_restarts_alone_even_if_it_is_preferred() -> Check {
+    let sim = &mut start_two_sites(0, Mutations::none())?;
+    promote(sim, &GROUPS)?;
+    sim.pass(5 * SECONDS)?;
+    let change = Change::PreferredZones(vec!["z1".to_owned()]);
+    assert!(administer(sim, |core, now, due| core.submit_configure(
+        now,
+        AdminTarget::Any,
+        change.clone(),
+        due
+    ))?);
+    sim.pass(SECONDS)?;
+    sim.world.restart(DISTANT);
+    sim.pass(5 * SECONDS)?;
+    assert_eq!(view_from(sim, DISTANT).base.waits_for, "");
     Ok(())
 }
 
