@@ -150,6 +150,12 @@ pub(crate) enum Failure {
          instead move {dir} away and start again", dir = .dir.display(), mib = .bytes >> 20
     )]
     Memory { dir: PathBuf, bytes: u64 },
+    /// A replay ran out of memory because of other processes, so a later start may succeed.
+    #[error(
+        "the data in {dir} does not fit into the {mib} MiB of memory that other processes leave to the daemon. Nothing is \
+         lost. Stop them, or raise the limit of the container or slice that they share", dir = .dir.display(), mib = .bytes >> 20
+    )]
+    Crowded { dir: PathBuf, bytes: u64 },
     /// `haystackd storage` has found damage.
     #[error("{0}")]
     Damaged(String),
@@ -185,7 +191,7 @@ impl Failure {
             Self::IdentityDamaged { .. } | Self::Copy { .. } | Self::Rejoins { .. } | Self::Damaged(_) => 65,
             Self::Storage { error, .. } => advice::exit_code(error),
             Self::Listen { .. } | Self::Metrics { .. } | Self::Resp { .. } | Self::Dev(_) => 69,
-            Self::System { .. } => 71,
+            Self::System { .. } | Self::Crowded { .. } => 71,
             Self::Locked { .. } | Self::StateDir { .. } | Self::DataDir { .. } | Self::InUse { .. } => 73,
             Self::IdentityWrite { .. } | Self::Stalled { .. } => 74,
             Self::Unresolved(_) => 75,
@@ -211,7 +217,7 @@ pub(crate) const EXIT_CODES: &str = "EXIT CODES:
     2   invalid command line
     65  the state directory is damaged, copied or of a newer release, and needs an operator
     69  the port is unavailable, or the local development cluster failed
-    71  operating system error, including failed output
+    71  operating system error, including failed output and memory that other processes have taken
     73  the state directory cannot be used, or another daemon uses it
     74  the disk is full, has failed or has stalled
     75  check-config: a name does not resolve as needed, or the network is down; `run` waits instead

@@ -434,6 +434,10 @@ impl<'a> Family<'a> {
                     Err(error @ Error::Damaged { .. }) => Err((view, error)),
                     Err(error) => return Err(error),
                 };
+                // A state counts even if no entry follows its checkpoint.
+                if let (Ok(image), Origin::Checkpoint { .. }) = (&image, origin) {
+                    self.peaks.insert(stream, image.bytes());
+                }
                 self.streams.insert(stream, image);
                 if let Origin::Split { parent } = origin {
                     self.drop_if_spent(parent);

@@ -109,9 +109,11 @@ impl EventLoop {
             later.push("resp_users".to_owned());
         }
         if new.ceilings.is_below(config.memory.ceiling()) {
+            // The old ceiling also stays in force if this process reopens its state directory.
             later.push("memory_ceiling".to_owned());
+        } else {
+            *ceilings = new.ceilings;
         }
-        *ceilings = new.ceilings;
         redis.iter_mut().for_each(|redis| redis.reload(new.resp.clone()));
         config.local =
             LocalConfig { users: redis.as_ref().and_then(RedisPort::file_users), ..new.node.local };

@@ -100,6 +100,8 @@ pub(crate) fn open(
             advice::log_other_name(&open_log, &path, &persisted.name);
         }
         let opened = result.map_err(|error| match room.exhausted() {
+            // The kernel's own needs never explain a quarter of the limit.
+            Some(bytes) if bytes < limit / 4 * 3 => Failure::Crowded { dir: path.clone(), bytes },
             Some(bytes) => Failure::Memory { dir: path.clone(), bytes },
             None => Failure::storage(&path)(error),
         })?;

@@ -145,8 +145,9 @@ fn a_daemon_exits_if_another_has_taken_the_memory_of_their_container() {
     check(&mut first.store.raw(0), "GET kept", "$3 yes");
     second.start(200);
     let (status, message) = second.store.cluster.until_exit("n1");
-    assert_eq!(status, Some(78), "{message}");
-    assert!(message.contains("does not fit"), "{message}");
+    // systemd starts it again after this status.
+    assert_eq!(status, Some(71), "{message}");
+    assert!(message.contains("other processes"), "{message}");
     assert_eq!(cgroup.kills(), 0);
 }
 
