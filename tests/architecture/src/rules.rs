@@ -390,16 +390,16 @@ fn each_statement_assigns_one_value() {
 
 /// Each of these tests runs alone, and a busy host can fail it.
 #[test]
-fn few_tests_depend_on_the_default_deadlines() {
-    const TESTS_MAX: usize = 12;
+fn few_tests_need_an_idle_host() {
+    const TESTS_MAX: usize = 24;
     let mut found = Vec::new();
     for path in members().iter().flat_map(|dir| sources(&root().join(dir))) {
-        let is_marked = |line: &str| line.starts_with("#[ignore = \"tests/run deadlines: tests the default");
+        let is_marked = |line: &str| line.starts_with("#[ignore = \"tests/run deadlines");
         let lines = code(&path).into_iter().filter(|(_, line)| is_marked(line.trim()));
         found.extend(lines.map(|(number, _)| format!("{}:{number}", path.display())));
     }
     assert!(
         (1..=TESTS_MAX).contains(&found.len()),
-        "at most {TESTS_MAX} tests may need the default deadlines; test behavior in virtual time instead: {found:#?}"
+        "at most {TESTS_MAX} tests may be in the suite `deadlines`; test behavior in virtual time instead: {found:#?}"
     );
 }
