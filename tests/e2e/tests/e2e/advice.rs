@@ -30,8 +30,10 @@ pub(crate) fn follow(cluster: &Cluster, advice: &str, start: &str, arguments: &[
     let mut commands = advice.split('`').skip(1).step_by(2).filter_map(|it| it.strip_prefix("haystackctl "));
     let command =
         commands.find(|it| it.starts_with(start)).unwrap_or_else(|| panic!("no `{start}` in: {advice}"));
-    let words = command.split(' ').filter(|word| !word.bytes().all(|byte| byte.is_ascii_uppercase()));
-    cluster.order(&Vec::from_iter(words.chain(arguments.iter().copied())))
+    // Some advice already has the argument.
+    let is_fixed =
+        |word: &&str| !word.bytes().all(|byte| byte.is_ascii_uppercase()) && !arguments.contains(word);
+    cluster.order(&Vec::from_iter(command.split(' ').filter(is_fixed).chain(arguments.iter().copied())))
 }
 
 /// Waits until the cluster has no problem, and no warning with this phrase.
