@@ -62,13 +62,14 @@ struct Round {
     /// Highest delivery rate, in bytes per second.
     rate: u64,
     shortest: Duration,
+    longest: Duration,
     arrived: u64,
     lost: u64,
 }
 
 impl Round {
     const fn new(began: Instant) -> Self {
-        Self { began, rate: 0, shortest: Duration::MAX, arrived: 0, lost: 0 }
+        Self { began, rate: 0, shortest: Duration::MAX, longest: Duration::ZERO, arrived: 0, lost: 0 }
     }
 }
 
@@ -83,8 +84,11 @@ pub(crate) struct Model {
     /// The number of rounds completed in the current phase.
     rounds: u32,
     round: Round,
-    /// Queueing delay: the last round's lowest RTT minus the minimum RTT.
+    /// Queueing delay: the last round's lowest RTT minus the minimum RTT and the jitter.
     queue: Duration,
+    /// The usual range of the RTTs within a round. A standing queue delays all packets alike, so this much counts as
+    /// part of the path. Otherwise each round would lower the rate, down to the minimum.
+    jitter: Duration,
     /// The number of consecutive drain phases that failed to empty the queue.
     drains: u32,
     /// Highest delivery rates before and since the last bandwidth probe, in bytes per second.
@@ -119,6 +123,7 @@ impl Model {
             rounds: 0,
             round: Round::new(Instant::ZERO),
             queue: Duration::ZERO,
+            jitter: Duration::ZERO,
             drains: 0,
             rates: [0; 2],
             known: 0,
@@ -146,7 +151,7 @@ impl Model {
 
     /// The bandwidth-delay product in bytes.
     fn bdp(&self) -> u64 {
-        let round_trip = self.shortest.clamp(ROUND_TRIP_MIN, ROUND_TRIP_MAX);
+        let round_trip = self.shortest.saturating_add(self.jitter).clamp(ROUND_TRIP_MIN, ROUND_TRIP_MAX);
         self.send_rate() * round_trip.as_micros() as u64 / 1_000_000
     }
 
@@ -162,6 +167,7 @@ impl Model {
 
     fn on_round_trip(&mut self, now: Instant, round_trip: Duration) {
         self.round.shortest = self.round.shortest.min(round_trip);
+        self.round.longest = self.round.longest.max(round_trip);
         self.confirmed = self.confirmed.min(round_trip);
         if round_trip <= self.shortest.saturating_add(self.shortest / 16 + TICK / 2) {
             self.shortest = self.shortest.min(round_trip);
@@ -186,7 +192,8 @@ impl Model {
     fn on_round(&mut self, now: Instant, app_limited: bool) {
         let round = core::mem::replace(&mut self.round, Round::new(now));
         if round.shortest < Duration::MAX {
-            self.queue = round.shortest.saturating_sub(self.shortest);
+            self.jitter = (self.jitter * 7 + (round.longest - round.shortest)) / 8;
+            self.queue = round.shortest.saturating_sub(self.shortest + self.jitter);
         }
         let lost = round.lost * 1024 / (round.lost + round.arrived).max(1);
         let random_loss = if self.has_queue() { 0 } else { lost.min(RANDOM_LOSS_MAX) };
@@ -436,7 +443,8 @@ mod tests {
             flow.model.phase != Phase::ProbeRtt
         });
         assert!(rounds.count() < 200);
-        assert_eq!(flow.model.window(), RATE / 20 / 2);
+        // The step in the RTT still counts as a little jitter.
+        assert!((RATE / 20 / 2..RATE / 19 / 2).contains(&flow.model.window()), "{:?}", flow.model);
     }
 
     #[test]

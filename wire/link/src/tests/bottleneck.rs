@@ -41,8 +41,10 @@ pub(super) struct Line {
     pub(super) queue: u64,
     /// Share of datagrams that are lost by chance.
     pub(super) loss: f64,
-    /// Maximum random extra delay, which reorders datagrams.
+    /// Maximum random extra delay.
     pub(super) jitter: Duration,
+    /// Whether a delayed datagram holds up the next ones, instead of being overtaken.
+    pub(super) keeps_order: bool,
 }
 
 impl Line {
@@ -54,6 +56,7 @@ impl Line {
             queue: 625_000,
             loss,
             jitter: Duration::ZERO,
+            keeps_order: false,
         }
     }
 
@@ -144,6 +147,7 @@ pub(super) fn measure<const LINKS: usize>(
     let faults = Faults {
         delay: line.round_trip / 2,
         jitter: line.jitter,
+        fifo: line.keeps_order,
         bandwidth: line.rate,
         queue_max: line.takes(line.queue - LONGEST),
         mtu: LONGEST as usize,

@@ -90,3 +90,16 @@ fn reordering_does_not_reduce_goodput() {
         }
     }
 }
+
+#[test]
+#[ignore = "tests/run full-size"]
+fn varying_delay_is_not_taken_for_a_queue() {
+    for congestion in [Congestion::Cubic, Congestion::Model] {
+        for round_trip in [4, 30, 60].map(Duration::from_millis) {
+            let jitter = Duration::from_millis(28);
+            let line = Line { round_trip, jitter, keeps_order: true, rate: 2_500_000, ..Line::long(0.0) };
+            let [measured] = measure(line, [by(congestion)], TIME / 2);
+            assert!(measured.goodput >= 16.0, "{congestion}, {round_trip:?}: {measured:?}");
+        }
+    }
+}
