@@ -12,6 +12,9 @@ JOBS = 400
 @pytest.mark.parametrize("name", ["sidekiq", "bullmq"])
 def test_a_queue_moves_with_no_job_lost_or_repeated(cluster, tmp_path, name):
     library, port = LIBRARIES[name], reserve_ports()[0]
+    if name == "bullmq":
+        # A busy host must not let a job's lock expire, since the job would then run twice.
+        library = library._replace(worker=f"{library.worker} 600")
     with server("redis-server", tmp_path, port) as source, Load(library, [{"host": HOST, "port": port}]) as before:
         before.await_ready()
         before.limit = 2 * JOBS

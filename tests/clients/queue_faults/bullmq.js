@@ -24,13 +24,13 @@ function produce() {
   return queue;
 }
 
-function work() {
+function work(lockSeconds = 5) {
   // The shorter timers only shorten the run. By default, a job that two faults interrupt moves to the failed jobs.
-  const recovery = { lockDuration: 5000, stalledInterval: 2500, maxStalledCount: 100 };
+  const recovery = { lockDuration: lockSeconds * 1000, stalledInterval: 2500, maxStalledCount: 100 };
   const perform = async (job) => report("completed", await setTimeout(100, job.data.number));
   return new Worker("jobs", perform, { connection, concurrency: 8, ...recovery, ...options({ runRetryDelay: 1000 }) });
 }
 
-const client = { produce, work }[process.argv[2]]();
+const client = { produce, work }[process.argv[2]](process.argv[3]);
 process.on("SIGTERM", () => client.close().then(() => process.exit()));
 client.on("error", log).waitUntilReady().then(() => report("ready"));
