@@ -18,7 +18,7 @@
 //! Keys still expire and are evicted during a turn. One that the job has seen counts as present, so the keys in its scopes
 //! that it only reads or deletes need no test, and their expiry cannot starve it.
 //!
-//! A job that keeps starting again widens its scopes, in the end to all databases. Nothing then lies outside its turn.
+//! A job whose complete turns keep failing widens its scopes, in the end to all databases. Nothing then lies outside its turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,6 +79,8 @@ pub(super) struct Scopes {
     visits: Locked<Vec<Visit>>,
     /// The number of turns on scopes.
     pub(super) turns: u32,
+    /// How many of them a split or a new view cut short before they were complete. Wider scopes would not have helped.
+    interrupted: u32,
 }
 
 /// A key that routes a request to a partition. No transaction locks the tag of a slot's claims.
@@ -121,7 +123,7 @@ impl Scopes {
     }
 
     fn begin_turn(&mut self) {
-        match self.turns {
+        match self.turns - self.interrupted {
             ..EXACT_TURNS => {}
             EXACT_TURNS..MERGED_TURNS => self.merge(),
             _ => self.list = Database::all().map(Scope::of).collect(),
@@ -318,7 +320,10 @@ impl Job {
                 self.phase = Phase::Taking(task);
                 Ok(Progress::Waits)
             }
-            Some(false) => Ok(self.take_turn(cx)),
+            Some(false) => {
+                self.scopes.interrupted += 1;
+                Ok(self.take_turn(cx))
+            }
             Some(true) if self.inputs.needs.is_empty() => {
                 self.read_bytes = 0;
                 self.begin_evaluation(cx, Vec::new(), false)
@@ -366,5 +371,25 @@ impl Job {
                 self.take_turn(cx)
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_complete_turns_widen_the_scopes() {
+        let mut scope = Scope::of(Database::default());
+        scope.prefix = Bytes::from("seat:");
+        let mut scopes = Scopes::default();
+        scopes.add(scope.clone());
+        for _ in 0..2 * MERGED_TURNS {
+            scopes.begin_turn();
+            scopes.interrupted += 1;
+        }
+        assert_eq!(scopes.list, [scope]);
+        (0..=MERGED_TURNS).for_each(|_| scopes.begin_turn());
+        assert!(scopes.covers(b"other"));
     }
 }
