@@ -3,25 +3,16 @@
 mod misses;
 mod writes;
 
-use std::error::Error;
-use std::sync::atomic::AtomicBool;
-use std::time::Duration;
-
-use redis::Connection;
 use structopt::StructOpt;
 
-use crate::daemons::Daemons;
-use crate::hosts::HOSTS;
-use crate::process::until;
 use crate::report::machine;
 use crate::samples::Samples;
-use crate::turns;
+use crate::system::{Daemons, Setup};
 use crate::variants::{Variant, Variants, select};
+use crate::{Fallible, runner};
 
-type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
-type Part = fn(&Options, Variant, &mut Samples, &AtomicBool) -> Outcome<()>;
+type Part = fn(&Options, Variant, &mut Samples) -> Fallible<()>;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 const PARTS: [(&str, Part); 2] = [("misses", misses::measure), ("writes", writes::measure)];
 
 #[derive(StructOpt)]
@@ -44,34 +35,28 @@ pub(crate) struct Options {
 
 impl Options {
     /// Starts a cluster in which these databases are caches.
-    fn start(&self, variant: Variant, limit_mib: u64, caches: &[u8], over: &AtomicBool) -> Outcome<Daemons> {
+    fn start(&self, variant: Variant, limit_mib: u64, caches: &[u8]) -> Fallible<Daemons> {
         let caches = Vec::from_iter(caches.iter().map(u8::to_string));
-        let settings = format!("memory_limit = '{limit_mib}MiB'\ncaches = {caches:?}");
-        let daemons = Daemons::with_redis_ports(variant, &self.variants.dir, &settings, self.port + 1, over)?;
+        let setup = Setup {
+            settings: format!("caches = {caches:?}\n"),
+            ..Setup::new(&self.variants.dir, self.port + 1)
+        };
+        let daemons = Daemons::start(variant, setup.with_memory_limit(limit_mib))?;
         for database in &caches {
             // This returns once every daemon follows the rule.
             daemons.ctl(&["cache", "add", "--db", database])?;
         }
-        // A daemon opens its Redis port only once it has learned that the cluster is ready.
-        let serves = |host| connect(self.port + 1 + host).is_ok();
-        until(PATIENCE, || (0..HOSTS).all(serves))
-            .then_some(daemons)
-            .ok_or_else(|| "a Redis port stays closed".into())
+        Ok(daemons)
     }
 }
 
-fn connect(port: u16) -> Outcome<Connection> {
-    Ok(redis::Client::open(("127.0.0.1", port))?.get_connection()?)
-}
-
 /// Prints a table for each part.
-pub(crate) fn run(options: &Options) -> Outcome<()> {
-    let over = &*turns::catch_signals()?;
+pub(crate) fn run(options: &Options) -> Fallible<()> {
     print!("{}", machine());
     for part in select(&PARTS, &options.parts) {
         for variant in options.variants.all() {
             let mut table = Samples::new(variant);
-            (0..options.variants.runs.get()).try_for_each(|_| part(options, variant, &mut table, over))?;
+            runner::repeat(options.variants.runs, |_| part(options, variant, &mut table))?;
             print!("\n{table}");
         }
     }

@@ -2,7 +2,6 @@
 //!
 //! Each daemon has its own ext4 on a loop device, in a mount namespace that ends with the daemon.
 
-use std::error::Error;
 use std::fs;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
@@ -14,18 +13,16 @@ use haystack_wire::rng::Rng;
 use redis::{Commands as _, Connection};
 use structopt::StructOpt;
 
-use crate::daemons::Daemons;
-use crate::hosts::HOSTS;
+use crate::client::{self, Pipeline};
 use crate::keys::randomize;
 use crate::report::{Measured, machine};
 use crate::samples::{Samples, Unit};
+use crate::system::{Daemons, Setup, System};
 use crate::variants::{Partitions, Variant};
-use crate::{process, turns};
-
-type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+use crate::{Fallible, process};
 
 const MIB: f64 = (1 << 20) as f64;
-const WRITERS: u16 = 6;
+const WRITERS: usize = 6;
 const KEY_BYTES: u64 = 16;
 /// A pipeline has at most this many writes, and about this many bytes.
 const PIPELINE: (u64, u64) = (64, 256 << 10);
@@ -60,11 +57,6 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    fn connect(&self, client: u16, database: u8) -> Outcome<Connection> {
-        let url = format!("redis://127.0.0.1:{}/{database}", self.port + client % HOSTS);
-        Ok(redis::Client::open(url)?.get_connection()?)
-    }
-
     /// The command that mounts a new disk on `state_dir`, and then runs its further arguments.
     fn wrapper(&self, state_dir: &Path) -> Vec<String> {
         let script = format!(
@@ -79,45 +71,42 @@ impl Options {
         KEY_BYTES + u64::from(self.value)
     }
 
-    /// Writes one client's share of new keys, and returns their number.
-    fn write(&self, client: u16, over: &AtomicBool) -> Outcome<u64> {
-        let connection = &mut self.connect(client, 0)?;
-        let mut rng = Rng::from_u64(client.into());
+    /// Writes new keys, and returns their number.
+    fn write(&self, system: &dyn System) -> Fallible<u64> {
+        let mut rng = Rng::from_u64(0);
         let mut value = vec![0; self.value as usize];
         randomize(&mut value, &mut rng);
         let depth = (PIPELINE.1 / self.record_bytes()).clamp(1, PIPELINE.0);
-        let rounds =
-            (u64::from(self.written.get()) << 20).div_ceil(u64::from(WRITERS) * depth * self.record_bytes());
-        for _ in 0..rounds {
-            turns::check(over)?;
-            let mut sets = redis::pipe();
-            for _ in 0..depth {
-                sets.set(format!("{:016x}", rng.u64()), &value);
-            }
-            sets.exec(connection).map_err(|error| format!("a write to the cache has failed: {error}"))?;
-        }
+        let rounds = (u64::from(self.written.get()) << 20).div_ceil(depth * self.record_bytes());
+        let pipelines = (0..rounds).map(|_| {
+            let mut sets = Pipeline::default();
+            (0..depth).for_each(|_| sets.push(&[b"SET", format!("{:016x}", rng.u64()).as_bytes(), &value]));
+            Ok(sets)
+        });
+        let sent = client::send_all(&system.addresses(), WRITERS, pipelines);
+        sent.map_err(|error| format!("a write to the cache has failed: {error}"))?;
         Ok(rounds * depth)
-    }
-
-    /// Pushes and pops one job at a time.
-    fn work(&self, is_done: &AtomicBool) -> Outcome<Measured> {
-        let connection = &mut self.connect(0, QUEUE_DATABASE)?;
-        let mut jobs = Measured::new("jobs");
-        while !is_done.load(Ordering::Relaxed) {
-            let start = process::now();
-            connection.lpush::<_, _, ()>("jobs", &JOB[..])?;
-            if connection.rpop::<_, Vec<u8>>("jobs", None)? != JOB {
-                return Err("a job was lost".into());
-            }
-            jobs.record(start.elapsed());
-            process::pause(PERIOD);
-        }
-        Ok(jobs)
     }
 }
 
+/// Pushes and pops one job at a time.
+fn work(connection: &mut Connection, is_done: &AtomicBool) -> Fallible<Measured> {
+    redis::cmd("SELECT").arg(QUEUE_DATABASE).exec(connection)?;
+    let mut jobs = Measured::new("jobs");
+    while !is_done.load(Ordering::Relaxed) {
+        let start = process::now();
+        connection.lpush::<_, _, ()>("jobs", &JOB[..])?;
+        if connection.rpop::<_, Vec<u8>>("jobs", None)? != JOB {
+            return Err("a job was lost".into());
+        }
+        jobs.record(start.elapsed());
+        process::pause(PERIOD);
+    }
+    Ok(jobs)
+}
+
 /// The most bytes that were in use on any of the disks.
-fn peak_use(disks: &[PathBuf], is_done: &AtomicBool) -> Outcome<u64> {
+fn peak_use(disks: &[PathBuf], is_done: &AtomicBool) -> Fallible<u64> {
     let mut peak = 0;
     while !is_done.load(Ordering::Relaxed) {
         for disk in disks {
@@ -130,41 +119,37 @@ fn peak_use(disks: &[PathBuf], is_done: &AtomicBool) -> Outcome<u64> {
 }
 
 /// The mean of the bytes that the disks' devices have written, which includes padding and the file system's journal.
-fn device_bytes(disks: &[PathBuf]) -> Outcome<u64> {
-    let of = |disk: &PathBuf| -> Outcome<u64> {
+fn device_bytes(disks: &[PathBuf]) -> Fallible<u64> {
+    let of = |disk: &PathBuf| -> Fallible<u64> {
         let device = rustix::fs::stat(disk)?.st_dev;
         let path = format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
         // The seventh field counts the written sectors of 512 bytes.
         Ok(fs::read_to_string(path)?.split_whitespace().nth(6).unwrap_or_default().parse::<u64>()? * 512)
     };
-    Ok(disks.iter().map(of).sum::<Outcome<u64>>()? / disks.len() as u64)
+    Ok(disks.iter().map(of).sum::<Fallible<u64>>()? / disks.len() as u64)
 }
 
-pub(crate) fn run(options: &Options) -> Outcome<()> {
+pub(crate) fn run(options: &Options) -> Fallible<()> {
     if !rustix::process::geteuid().is_root() {
         return Err("mounting the disks needs root".into());
     }
-    let over = &*turns::catch_signals()?;
-    let variant = Variant { partitions: options.partitions, durable: true, binaries: None };
-    let settings = format!("memory_limit = '{}MiB'\n", options.limit);
-    let mut daemons = Daemons::prepare(variant, HOSTS, &options.dir, &settings, Some(options.port))?;
-    daemons.restart_wrapped(daemons.state_dirs().iter().map(|dir| options.wrapper(dir)), over)?;
-    daemons.await_rest(over)?;
+    let variant = Variant { partitions: options.partitions, ..Variant::DEFAULT };
+    let setup = Setup::new(&options.dir, options.port).with_memory_limit(options.limit.get().into());
+    let daemons = Daemons::start_wrapped(variant, setup, |state_dir| options.wrapper(state_dir))?;
+    daemons.await_rest()?;
     daemons.ctl(&["cache", "add", "--db", "0"])?;
     let mounted = |(pid, dir)| Ok(format!("/proc/{pid}/root{}", fs::canonicalize(dir)?.display()).into());
     let disks: Vec<PathBuf> =
-        daemons.pids().into_iter().zip(daemons.state_dirs()).map(mounted).collect::<Outcome<_>>()?;
+        daemons.pids().into_iter().zip(daemons.state_dirs()).map(mounted).collect::<Fallible<_>>()?;
 
     let before = device_bytes(&disks)?;
+    let mut queue = daemons.connect(0)?;
     let is_done = AtomicBool::new(false);
     let start = process::now();
     let (writes, jobs, peak) = thread::scope(|scope| {
-        let jobs = scope.spawn(|| options.work(&is_done));
+        let jobs = scope.spawn(|| work(&mut queue, &is_done));
         let peak = scope.spawn(|| peak_use(&disks, &is_done));
-        let writers =
-            Vec::from_iter((0..WRITERS).map(|client| scope.spawn(move || options.write(client, over))));
-        let writes: Outcome<u64> =
-            writers.into_iter().map(|it| it.join().expect("a writer does not panic")).sum();
+        let writes = options.write(&daemons);
         is_done.store(true, Ordering::Relaxed);
         (
             writes,
@@ -176,7 +161,7 @@ pub(crate) fn run(options: &Options) -> Outcome<()> {
     let jobs = jobs.map_err(|error| format!("the queue has failed: {error}"))?;
     let writes = writes? as f64;
     let bytes = writes * options.record_bytes() as f64;
-    daemons.await_rest(over)?;
+    daemons.await_rest()?;
     let cached: u64 = daemons.partition_sizes()?.iter().map(|(_, bytes)| bytes).sum();
 
     let mut table = Samples::new(variant);

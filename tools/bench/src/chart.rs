@@ -13,14 +13,8 @@ const LINE: usize = 20;
 
 pub(crate) struct Panel {
     pub(crate) title: &'static str,
-    pub(crate) bars: Vec<Bar>,
-}
-
-pub(crate) struct Bar {
-    pub(crate) name: String,
-    /// Operations per second.
-    pub(crate) rate: f64,
-    pub(crate) is_highlighted: bool,
+    /// The name and the operations per second of each bar.
+    pub(crate) bars: Vec<(String, f64)>,
 }
 
 pub(crate) fn write(file: &Path, panels: &[Panel]) -> Result<(), String> {
@@ -40,14 +34,13 @@ pub(crate) fn write(file: &Path, panels: &[Panel]) -> Result<(), String> {
 }
 
 fn render(Panel { title, bars }: &Panel) -> String {
-    let most = bars.iter().map(|bar| bar.rate).fold(1.0, f64::max);
+    let most = bars.iter().map(|(_, rate)| *rate).fold(1.0, f64::max);
     let mut svg = format!("<text x='10' y='{LINE}' font-weight='bold'>{title}</text>\n");
-    for (line, Bar { name, rate, is_highlighted }) in (2..).zip(bars) {
+    for (line, (name, rate)) in (2..).zip(bars) {
         let y = line * LINE;
         let width = (rate / most * BAR_WIDTH_MAX).ceil() as usize;
-        let color = if *is_highlighted { "#1f6fb5" } else { "#aab2bb" };
         svg += &format!(
-            "<text x='10' y='{y}'>{name}</text><rect x='{LABEL_WIDTH}' y='{}' width='{width}' height='15' fill='{color}'/>\
+            "<text x='10' y='{y}'>{name}</text><rect x='{LABEL_WIDTH}' y='{}' width='{width}' height='15' fill='#1f6fb5'/>\
              <text x='{}' y='{y}'>{}</text>\n",
             y - 12,
             LABEL_WIDTH + width + 6,

@@ -2,21 +2,17 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use haystack_wire::rng::Rng;
 use structopt::StructOpt;
 
-use crate::keys::{VALUE, randomize};
-use crate::pipelines::{self, Pipeline};
-use crate::process::{now, pause};
-use crate::turns;
+use crate::Fallible;
+use crate::client::{self, Encoder};
+use crate::keys::{VALUE, record_key};
+use crate::process::{now, wait_for};
 
 /// About the bytes that the memory limit counts for a key and its time to live, without the value.
 const RECORD_BYTES: u64 = 136;
-/// The shortest time to live in seconds, which outlasts every benchmark. The longest is twice as long.
-const TTL_MIN: u64 = 86_400;
 const CONNECTIONS: usize = 8;
 /// The approximate size of each pipeline.
 const PIPELINE_BYTES: u64 = 200_000;
@@ -52,11 +48,6 @@ impl Fill {
     pub(crate) fn limit_mib(self, added: u64) -> u64 {
         (self.records().bytes() + added).div_ceil(1 << 20).max(self.memory_limit.get().into())
     }
-
-    /// The line of the daemons' configuration file that sets [`Self::limit_mib`].
-    pub(crate) fn settings(self, added: u64) -> String {
-        format!("memory_limit = '{}MiB'\n", self.limit_mib(added))
-    }
 }
 
 /// The keys with the numbers below `keys`, each with a value of `value` bytes.
@@ -78,29 +69,22 @@ impl Records {
     }
 
     /// Writes all records through a Redis port. It repeats writes that fail, as they may during a split.
-    pub(crate) fn store(self, server: SocketAddr, over: &AtomicBool) -> Result<(), String> {
+    pub(crate) fn store(self, server: SocketAddr) -> Fallible<()> {
         let depth = Self::of_size(PIPELINE_BYTES, self.value).keys.max(1);
-        let mut writer = Writer::new(self.value);
+        let mut encoder = Encoder::new();
         let start = now();
         let mut reported = start;
         for first in (0..self.keys).step_by((ROUND * depth) as usize) {
             let end = self.keys.min(first + ROUND * depth);
-            let mut round = || {
-                turns::check(over)?;
-                let starts = (first..end).step_by(depth as usize);
-                let sent = pipelines::send(server, CONNECTIONS, starts, |from, pipeline| {
-                    (from..end.min(from + depth)).for_each(|number| writer.set_expiring(number, pipeline));
+            wait_for(&format!("{server} to accept the records"), PATIENCE, RETRY_PAUSE, || {
+                let pipelines = (first..end).step_by(depth as usize).map(|from| {
+                    let sets = (from..end.min(from + depth))
+                        .map(|number| expiring_set(&record_key(number), self.value));
+                    encoder.pipeline(&Vec::from_iter(sets).join("; "), 1)
                 });
-                sent.map_err(|error| format!("filling {server}: {error}"))
-            };
-            let deadline = now() + PATIENCE;
-            while let Err(error) = round() {
-                if turns::check(over).is_err() || now() > deadline {
-                    return Err(error);
-                }
-                eprintln!("{error}; retrying");
-                pause(RETRY_PAUSE);
-            }
+                let sent = client::send_all(&[server], CONNECTIONS, pipelines);
+                Ok(sent.inspect_err(|error| eprintln!("filling {server}: {error}")).is_ok())
+            })?;
             if end == self.keys || reported.elapsed() > PROGRESS_PERIOD {
                 eprintln!("{server}: stored {end} of {} keys in {:.1?}", self.keys, start.elapsed());
                 reported = now();
@@ -110,42 +94,9 @@ impl Records {
     }
 }
 
-/// The key with this number. It has 40 bytes, and is the same in every run.
-pub(crate) fn key(number: u64) -> String {
-    let high = scramble(number);
-    format!("session:{high:016x}{:016x}", scramble(high))
-}
-
-/// SplitMix64, which maps different numbers to different results.
-const fn scramble(number: u64) -> u64 {
-    let mut bits = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ (bits >> 31)
-}
-
-/// Encodes SETs of records. Each has a new value, so that the resend guard never sees a pipeline twice.
-pub(crate) struct Writer {
-    pub(crate) rng: Rng,
-    value: Vec<u8>,
-}
-
-impl Writer {
-    pub(crate) fn new(value: usize) -> Self {
-        Self { rng: Rng::from_u64(getrandom::u64().unwrap_or_default()), value: vec![0; value] }
-    }
-
-    /// Adds a command whose last argument is a new value.
-    pub(crate) fn write(&mut self, words: &[&[u8]], pipeline: &mut Pipeline) {
-        randomize(&mut self.value, &mut self.rng);
-        pipeline.push(&[words, &[&self.value]].concat());
-    }
-
-    pub(crate) fn set_expiring(&mut self, number: u64, pipeline: &mut Pipeline) {
-        randomize(&mut self.value, &mut self.rng);
-        let ttl = (TTL_MIN + self.rng.below(TTL_MIN)).to_string();
-        pipeline.push(&[b"SET", key(number).as_bytes(), &self.value, b"EX", ttl.as_bytes()]);
-    }
+/// The template of a SET of a record. Its time to live is one to two days, which outlasts every benchmark.
+pub(crate) fn expiring_set(key: &str, value: usize) -> String {
+    format!("SET {key} <noise:{value}> EX <random:86400..172800>")
 }
 
 #[cfg(test)]

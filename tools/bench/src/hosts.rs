@@ -2,17 +2,17 @@
 
 mod delay;
 
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use haystack_launcher::{Place, netns, process};
+use haystack_launcher::{netns, process};
 use tun_tap::{Iface, Mode};
 
-use crate::process::Process;
+use crate::Fallible;
 pub(crate) use delay::Delays;
 
 /// The number of hosts. A system's server number `n` runs on host `n % HOSTS`.
@@ -22,21 +22,19 @@ const INSIDE: &str = "HAYSTACK_BENCH_UNSHARED";
 /// A private file system in memory, once the hosts exist. `ip netns` stores named namespaces there.
 pub(crate) const SCRATCH: &str = netns::RUN;
 const SLOW_SYNC: &str = "/run/slow_sync.so";
-/// The variable that delays the syncs of a server in a zone.
-pub(crate) const PRELOAD: (&str, &str) = ("LD_PRELOAD", SLOW_SYNC);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hosts {
     Loopback,
-    /// One network namespace per host, with delayed packets between them, and delayed syncs. Clients [`enter`] a zone.
+    /// One network namespace per host, with delayed packets between them, and delayed syncs. Clients [`Self::enter`] a zone.
     Zones,
 }
 
 impl Hosts {
     /// Re-executes this program in new network and mount namespaces. The kernel removes them when the program exits.
-    fn isolate() -> Result<(), String> {
+    fn isolate() -> Fallible<()> {
         if !is_unshared() {
-            let program = std::env::current_exe().map_err(|error| error.to_string())?;
+            let program = std::env::current_exe()?;
             let error = Command::new("unshare")
                 .args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"))
                 .args(["--net", "--mount"])
@@ -44,13 +42,13 @@ impl Hosts {
                 .args(std::env::args_os().skip(1))
                 .env(INSIDE, "1")
                 .exec();
-            return Err(format!("unshare: {error}; install util-linux"));
+            return Err(format!("unshare: {error}; install util-linux").into());
         }
-        netns::make_names_private().map_err(|error| format!("cannot create the hosts: mount: {error}"))
+        netns::make_names_private().map_err(|error| format!("cannot create the hosts: mount: {error}").into())
     }
 
     /// Re-executes this program, creates [`Self::Zones`], and leaves the calling thread in one of them.
-    pub(crate) fn create_zones(delays: Delays, sync: Duration) -> Result<(), String> {
+    pub(crate) fn create_zones(delays: Delays, sync: Duration) -> Fallible<()> {
         Self::isolate()?;
         let define = format!("-DSYNC_NS={}", sync.as_nanos());
         execute(
@@ -61,7 +59,7 @@ impl Hosts {
         let mut devices = Vec::new();
         for zone in 0..HOSTS {
             execute("ip", &["netns", "add", &host(zone)], "")?;
-            enter(zone)?;
+            Self::Zones.enter(zone)?;
             let device = Iface::without_packet_info("zone", Mode::Tun)
                 .and_then(|device| device.set_non_blocking().map(|()| device));
             devices.push(device.map_err(|error| format!("/dev/net/tun: {error}; run this as root"))?);
@@ -89,25 +87,35 @@ impl Hosts {
         SocketAddr::from((ip, port))
     }
 
-    /// Starts `program` on the host of a server. `shape` adds arguments and redirections.
-    pub(crate) fn start(
-        self,
-        server: u16,
-        program: &Path,
-        shape: impl FnOnce(&mut Command),
-    ) -> io::Result<Process> {
-        let mut command = match self {
-            Self::Loopback => process::command(program),
-            Self::Zones => netns::command(&host(server), program),
-        };
-        shape(command.envs((self == Self::Zones).then_some(PRELOAD)));
-        command.spawn().map(Process)
+    /// The words that run a further command on the host of a server.
+    pub(crate) fn wrapper(self, server: u16) -> Vec<String> {
+        match self {
+            Self::Loopback => Vec::new(),
+            Self::Zones => {
+                [netns::within(&host(server)), vec!["env".to_owned(), format!("LD_PRELOAD={SLOW_SYNC}")]]
+                    .concat()
+            }
+        }
     }
-}
 
-/// The place of a daemon that listens at `addr` in a zone. Its command needs [`PRELOAD`].
-pub(crate) fn place(zone: u16, addr: SocketAddr) -> Place {
-    Place { within: netns::within(&host(zone)), ..Place::at(addr.to_string()) }
+    /// Builds the command that runs `program` on the host of a server.
+    pub(crate) fn command(self, server: u16, program: &Path) -> Command {
+        let wrapper = self.wrapper(server);
+        let mut words = wrapper.iter().map(Path::new).chain([program]);
+        let mut command = process::command(words.next().unwrap_or(program));
+        command.args(words);
+        command
+    }
+
+    /// Moves the calling thread to the host of a server. Its existing sockets stay where they are.
+    pub(crate) fn enter(self, server: u16) -> Fallible<()> {
+        match self {
+            Self::Loopback => Ok(()),
+            Self::Zones => {
+                Ok(netns::enter(&host(server)).map_err(|error| format!("cannot enter a zone: {error}"))?)
+            }
+        }
+    }
 }
 
 /// The name of the namespace that runs server number `server`.
@@ -120,19 +128,14 @@ pub(crate) fn is_unshared() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 
-/// Moves the calling thread to zone `zone % HOSTS`. Its existing sockets stay where they are.
-pub(crate) fn enter(zone: u16) -> Result<(), String> {
-    netns::enter(&host(zone)).map_err(|error| format!("cannot enter zone {zone}: {error}"))
-}
-
-fn execute(program: &str, args: &[&str], input: &str) -> Result<(), String> {
+fn execute(program: &str, args: &[&str], input: &str) -> Fallible<()> {
     let status = Command::new(program).args(args).stdin(Stdio::piped()).spawn().and_then(|mut child| {
         let written = child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(input.as_bytes()));
         child.wait().and_then(|status| written.map(|()| status))
     });
     match status {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("cannot create the hosts: {program}: {status}")),
-        Err(error) => Err(format!("{program}: {error}; install gcc and iproute2")),
+        Ok(status) => Err(format!("cannot create the hosts: {program}: {status}").into()),
+        Err(error) => Err(format!("{program}: {error}; install gcc and iproute2").into()),
     }
 }

@@ -54,6 +54,20 @@ impl Choice {
     }
 }
 
+/// The key of the record of `--fill` with this number. It has 40 bytes, and is the same in every run.
+pub(crate) fn record_key(number: u64) -> String {
+    let high = scramble(number);
+    format!("session:{high:016x}{:016x}", scramble(high))
+}
+
+/// SplitMix64, which maps different numbers to different results.
+const fn scramble(number: u64) -> u64 {
+    let mut bits = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
+}
+
 /// Fills a value with random bytes, which no store can compress.
 pub(crate) fn randomize(value: &mut [u8], rng: &mut Rng) {
     value.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&rng.u64().to_le_bytes()[..chunk.len()]));

@@ -2,39 +2,39 @@
 
 mod cluster;
 mod growth;
+mod maintenance;
 mod parts;
 mod probe;
-mod system;
 mod valkey;
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use structopt::StructOpt;
 
 use crate::fill::Records;
 use crate::keys::VALUE;
-use crate::process::{now, pause};
+use crate::process::wait_for;
 use crate::report::machine;
 use crate::samples::Samples;
-use crate::turns;
-use crate::variants::{seconds, select};
-use cluster::Cluster;
+use crate::system::{Daemons, Setup, System as _, Valkey};
+use crate::variants::{Variant, seconds, select};
+use crate::{Fallible, interrupt, runner};
+use maintenance::Maintenance;
 use parts::{PARTS, Part};
-use system::System;
-use valkey::Valkey;
 
-/// Any error, since all of them are only printed.
-type Fallible<T> = Result<T, Box<dyn std::error::Error>>;
-type Start = for<'a> fn(Bench<'a>) -> Fallible<Box<dyn System + 'a>>;
+type Start = fn(&Options) -> Fallible<Box<dyn Maintenance>>;
 
 /// Valkey is first, because ratios refer to it.
 const SYSTEMS: [(&str, Start); 2] = [
-    ("valkey", |bench| Ok(Box::new(Valkey::start(bench)?))),
-    ("auto", |bench| Ok(Box::new(Cluster::start(bench, bench.records())?))),
+    ("valkey", |options| Ok(Box::new(options.start_valkey()?))),
+    ("auto", |options| Ok(Box::new(options.start_cluster(options.records())?))),
 ];
+/// The share of the daemons' memory limit that the data fills.
+const FULL_PERCENT: u64 = 60;
+/// The least memory limit, which leaves a small store room for the data of the parts.
+const LIMIT_MIN_MIB: u64 = 256;
 /// The part that has a cluster of its own, and no counterpart in Valkey.
 const GROW: &str = "grow";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -79,46 +79,40 @@ pub(crate) struct Options {
     port: u16,
 }
 
-/// What all parts need.
-#[derive(Clone, Copy)]
-struct Bench<'a> {
-    options: &'a Options,
-    over: &'a AtomicBool,
-}
-
-impl Bench<'_> {
-    const fn records(self) -> Records {
-        Records { keys: self.options.keys.get(), value: VALUE }
+impl Options {
+    const fn records(&self) -> Records {
+        Records { keys: self.keys.get(), value: VALUE }
     }
 
-    /// Repeats a step until it returns true. Fails with the step, or after `--timeout`.
-    fn repeat(self, goal: &str, mut step: impl FnMut() -> Fallible<bool>) -> Fallible<()> {
-        let deadline = now() + self.options.timeout;
-        while !step()? {
-            turns::check(self.over)?;
-            if now() > deadline {
-                return Err(format!("timed out waiting for {goal}; raise --timeout").into());
-            }
-        }
-        Ok(())
+    /// Starts and fills one Valkey that syncs every write.
+    fn start_valkey(&self) -> Fallible<Valkey> {
+        let valkey = Valkey::start(true, Setup::single(&self.dir, self.port))?;
+        valkey.store(self.records()).map(|()| valkey)
     }
 
-    /// Like [`Self::repeat`], with pauses.
-    fn wait(self, goal: &str, mut condition: impl FnMut() -> Fallible<bool>) -> Fallible<()> {
-        self.repeat(goal, || {
-            let holds = condition()?;
-            if !holds {
-                pause(POLL_INTERVAL);
-            }
-            Ok(holds)
-        })
+    /// Starts and fills three durable daemons.
+    fn start_cluster(&self, records: Records) -> Fallible<Daemons> {
+        let limit = ((records.bytes() * 100 / FULL_PERCENT) >> 20).max(LIMIT_MIN_MIB);
+        let daemons =
+            Daemons::start(Variant::DEFAULT, Setup::new(&self.dir, self.port).with_memory_limit(limit))?;
+        daemons.store(records)?;
+        eprintln!("keys and bytes of each partition: {:?}", daemons.partition_sizes()?);
+        Ok(daemons)
+    }
+
+    /// Polls a condition. Fails with it, or after `--timeout`.
+    fn wait(&self, goal: &str, condition: impl FnMut() -> Fallible<bool>) -> Fallible<()> {
+        wait_for(goal, self.timeout, POLL_INTERVAL, condition)
+    }
+
+    /// Like [`Self::wait`], without pauses.
+    fn repeat(&self, goal: &str, step: impl FnMut() -> Fallible<bool>) -> Fallible<()> {
+        wait_for(goal, self.timeout, Duration::ZERO, step)
     }
 }
 
 /// Prints each figure when it is known, and then the table. A part that fails does not stop the later ones.
-pub(crate) fn run(options: &Options) -> Result<(), String> {
-    let over = &*turns::catch_signals()?;
-    let bench = Bench { options, over };
+pub(crate) fn run(options: &Options) -> Fallible<()> {
     let mut table = Samples::new(format!("{} keys", options.keys));
     let mut growth = Samples::new(format!("Three nodes with {} MiB grow to five", options.grow_size));
     let mut failures = Vec::new();
@@ -128,15 +122,17 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             failures.push(format!("{name}: {error}"));
         }
     };
-    let goes_on = || turns::check(bench.over).is_ok();
+    let goes_on = || !interrupt::is_requested();
     let parts: Vec<(&str, Part)> = select(&PARTS.map(|named| (named.0, named)), &options.parts);
     let systems = select(&SYSTEMS, &options.systems);
     for start in systems.into_iter().filter(|_| !parts.is_empty() && goes_on()) {
-        match start(bench) {
+        match start(options) {
             Ok(mut system) => {
                 for (name, part) in parts.iter().filter(|_| goes_on()) {
-                    let result =
-                        (0..options.runs.get()).try_for_each(|_| part(bench, &mut *system, &mut table));
+                    let result = runner::repeat(options.runs, |_| {
+                        system.await_checkpoints(options)?;
+                        part(options, &mut *system, &mut table)
+                    });
                     note(&format!("{}: {name}", system.name()), result);
                 }
             }
@@ -144,8 +140,8 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         }
     }
     if options.parts.iter().any(|name| name == GROW) && goes_on() {
-        note(GROW, growth::measure(bench, &mut growth));
+        note(GROW, growth::measure(options, &mut growth));
     }
     print!("{}; {} requests per second\n{table}{growth}", machine(), options.rate);
-    if failures.is_empty() { turns::check(bench.over) } else { Err(failures.join("; ")) }
+    if failures.is_empty() { interrupt::check() } else { Err(failures.join("; ").into()) }
 }

@@ -2,12 +2,10 @@
 
 mod source;
 
-use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant as Wall};
 
 use bytes::Bytes;
@@ -20,10 +18,10 @@ use haystack_wire::slot::slot_of;
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 
-use crate::keys::Choice;
+use crate::keys::{Choice, VALUE};
 use crate::report::{Measured, Stopwatch};
-use crate::turns::{Run, WARM_UP};
-use crate::udp;
+use crate::runner::Turn;
+use crate::{Fallible, interrupt, udp};
 use source::Source;
 pub(crate) use source::numbered;
 
@@ -41,6 +39,8 @@ const ENTERING: usize = 64;
 const GATHERED: usize = 64 << 10;
 /// How long to keep polling after the last operation, so that the clients send their delayed acknowledgements.
 const LAST_ACKS: Duration = Duration::from_millis(40);
+/// The unmeasured time at the start of each turn. It keeps deferred work out of the measurement.
+const WARM_UP: Duration = Duration::from_millis(100);
 /// How often the progress line is updated.
 const LIVE: Duration = Duration::from_millis(500);
 
@@ -65,6 +65,30 @@ pub(crate) struct Load {
     pub(crate) warm_up: Duration,
     /// How to reach the cluster.
     pub(crate) client: Config,
+}
+
+impl Load {
+    /// PUTs to random keys, without a warm-up or an end.
+    pub(crate) fn puts(
+        name: &str,
+        client: Config,
+        (connections, outstanding): (usize, usize),
+        keys: u64,
+    ) -> Self {
+        Self {
+            name: name.to_owned(),
+            connections,
+            outstanding,
+            value: VALUE,
+            keys,
+            choice: Choice::Uniform,
+            operations: u64::MAX,
+            mix: Mix::Plain(0, 1, 0),
+            duration: Duration::MAX,
+            warm_up: Duration::ZERO,
+            client,
+        }
+    }
 }
 
 /// The operations of a load.
@@ -115,12 +139,12 @@ impl Mail {
 }
 
 impl Member {
-    fn read(&self, buf: &mut [u8]) -> Result<Option<(usize, SocketAddr)>, String> {
-        udp::if_any(self.socket.recv_from(buf)).map_err(|error| format!("receiving: {error}"))
+    fn read(&self, buf: &mut [u8]) -> Fallible<Option<(usize, SocketAddr)>> {
+        udp::if_any(self.socket.recv_from(buf)).map_err(|error| format!("receiving: {error}").into())
     }
 
     /// Reads all pending datagrams, and returns the time afterwards.
-    fn drain(&mut self, buf: &mut [u8], origin: Wall) -> Result<Instant, String> {
+    fn drain(&mut self, buf: &mut [u8], origin: Wall) -> Fallible<Instant> {
         while let Some((len, from)) = self.read(buf)? {
             self.client.handle_datagram(since(origin), from, &mut buf[..len]);
         }
@@ -134,7 +158,7 @@ impl Member {
         mut source: Option<&mut Source<'_>>,
         measured: &mut Measured,
         now: Instant,
-    ) -> Result<(), String> {
+    ) -> Fallible<()> {
         while let Some(completion) = self.client.poll_completion() {
             let Some((_, sent, slot)) = self.take_sent(completion.op) else { continue };
             match completion.outcome {
@@ -166,7 +190,7 @@ impl Member {
         first.or_else(|| self.sent.remove(self.sent.iter().position(is_it)?))
     }
 
-    fn submit(&mut self, source: &mut Source<'_>, slot: usize, now: Instant) -> Result<(), String> {
+    fn submit(&mut self, source: &mut Source<'_>, slot: usize, now: Instant) -> Fallible<()> {
         let deadline = now + PATIENCE;
         source.counter += 1;
         let mut run =
@@ -180,37 +204,30 @@ impl Member {
             Mix::Increments => run(Transaction::single(source.key(), Action::Increment(1))),
             Mix::Pairs => run(source.pair()),
         };
-        self.sent.push_back((op.map_err(|error| error.to_string())?, now, slot));
+        self.sent.push_back((op?, now, slot));
         Ok(())
     }
 }
 
-/// Runs the load to its end.
+/// Runs the load to its end, or until a signal arrives.
 ///
 /// # Errors
 /// If the system refuses sockets, or the cluster cannot be reached.
-pub(crate) fn run(load: &Load) -> Result<Measured, String> {
-    run_until(load, &AtomicBool::new(false))
-}
-
-/// Runs the load until it completes or `over` is set.
-pub(crate) fn run_until(load: &Load, over: &AtomicBool) -> Result<Measured, String> {
+pub(crate) fn run(load: &Load) -> Fallible<Measured> {
     let mut fleet = Fleet::new(load)?;
-    fleet.connect(over)?;
-    fleet.measure(load, over)
+    fleet.connect()?;
+    fleet.measure(load)
 }
 
 /// Prepares a load that is measured in time slices alternating with other loads. Its connections stay open between
 /// slices, because reconnecting would leave the sessions of every earlier slice in the cluster.
-pub(crate) fn in_turns(load: Load, over: &AtomicBool) -> Result<Run<'_>, String> {
+pub(crate) fn in_turns(load: Load) -> Fallible<Turn<'static>> {
     let mut fleet = Fleet::new(&load)?;
-    fleet.connect(over)?;
-    fleet.settle(over)?;
-    let fleet = RefCell::new(fleet);
+    fleet.connect()?;
+    fleet.settle()?;
     Ok(Box::new(move |duration| {
-        let mut fleet = fleet.borrow_mut();
-        let mut measured = fleet.measure(&Load { duration, warm_up: WARM_UP, ..load.clone() }, over)?;
-        measured.failed += fleet.settle(over)?;
+        let mut measured = fleet.measure(&Load { duration, warm_up: WARM_UP, ..load.clone() })?;
+        measured.failed += fleet.settle()?;
         Ok(measured)
     }))
 }
@@ -236,7 +253,7 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn new(load: &Load) -> Result<Self, String> {
+    fn new(load: &Load) -> Fallible<Self> {
         let origin = crate::process::now();
         let now = since(origin);
         let poll = Poll::new().map_err(|error| format!("opening an event queue: {error}"))?;
@@ -255,8 +272,7 @@ impl Fleet {
             poll.registry()
                 .register(&mut socket, Token(token), Interest::READABLE)
                 .map_err(|error| format!("watching a socket: {error}"))?;
-            let client =
-                Client::new(load.client.clone(), now, rng.fork()).map_err(|error| error.to_string())?;
+            let client = Client::new(load.client.clone(), now, rng.fork())?;
             // The CAS keys have the same length as all others.
             let first = number + (token * load.outstanding) as u64;
             let own = |slot: usize| Bytes::from(format!("bench-{:010x}", first + slot as u64));
@@ -289,9 +305,9 @@ impl Fleet {
 
     /// Writes once to every partition from every connection, so that the links, the partition map and the sessions are
     /// set up before the measurement starts.
-    fn connect(&mut self, over: &AtomicBool) -> Result<(), String> {
+    fn connect(&mut self) -> Fallible<()> {
         let key = |number: u32| Bytes::from(format!("bench-warm-{number}"));
-        self.enter(0..1, &[key(0)], over)?;
+        self.enter(0..1, &[key(0)])?;
         let Some(map) = self.members[0].client.map() else { return Ok(()) };
         let mut groups = BTreeSet::new();
         let keys = (0..).map(key).filter(|key| groups.insert(map.group_of(slot_of(key))));
@@ -300,28 +316,25 @@ impl Fleet {
             let last = self.members.len().min(first + ENTERING);
             // Stay within the load's pipeline depth, or the connections would grow larger buffers than the load needs.
             for keys in keys.chunks(self.members[0].owned.len()) {
-                self.enter(first..last, keys, over)?;
+                self.enter(first..last, keys)?;
             }
         }
         Ok(())
     }
 
     /// Writes these keys from a batch of connections, and waits for the replies.
-    fn enter(&mut self, members: Range<usize>, keys: &[Bytes], over: &AtomicBool) -> Result<(), String> {
+    fn enter(&mut self, members: Range<usize>, keys: &[Bytes]) -> Fallible<()> {
         let mut waiting = members.len() * keys.len();
         let at = since(self.origin);
         for member in members {
             for key in keys {
                 let operation = Operation::put(key.clone(), Bytes::new());
-                self.members[member]
-                    .client
-                    .submit(at, operation, at + PATIENCE)
-                    .map_err(|error| error.to_string())?;
+                self.members[member].client.submit(at, operation, at + PATIENCE)?;
             }
             self.collect(member, at);
         }
         let mut failed = None;
-        while waiting > 0 && !over.load(Ordering::Relaxed) {
+        while waiting > 0 && !interrupt::is_requested() {
             self.turn(|member, _| {
                 while let Some(completion) = member.client.poll_completion() {
                     waiting -= 1;
@@ -330,15 +343,15 @@ impl Fleet {
                 Ok(())
             })?;
         }
-        failed.map_or(Ok(()), |error| Err(format!("the cluster is unavailable: {error}")))
+        failed.map_or(Ok(()), |error| Err(format!("the cluster is unavailable: {error}").into()))
     }
 
     /// Waits until nothing is in flight, so that the cluster is idle while another system is measured. Returns how many of
     /// the remaining operations failed.
-    fn settle(&mut self, over: &AtomicBool) -> Result<u64, String> {
+    fn settle(&mut self) -> Fallible<u64> {
         let mut rest = Measured::new("");
         let mut busy_at = since(self.origin);
-        while since(self.origin).saturating_since(busy_at) < LAST_ACKS && !over.load(Ordering::Relaxed) {
+        while since(self.origin).saturating_since(busy_at) < LAST_ACKS && !interrupt::is_requested() {
             self.turn(|member, at| member.go_on(None, &mut rest, at))?;
             if self.members.iter().any(|member| member.client.outstanding() + member.client.closing() > 0) {
                 busy_at = since(self.origin);
@@ -348,7 +361,7 @@ impl Fleet {
     }
 
     #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
-    fn measure(&mut self, load: &Load, over: &AtomicBool) -> Result<Measured, String> {
+    fn measure(&mut self, load: &Load) -> Fallible<Measured> {
         let mut measured = Measured::new(&load.name);
         let live = io::stderr().is_terminal();
         let mut watch = Stopwatch::start(load.warm_up);
@@ -361,7 +374,7 @@ impl Fleet {
         }
         while watch.read(&mut measured) < load.duration
             && measured.done < load.operations
-            && !over.load(Ordering::Relaxed)
+            && !interrupt::is_requested()
         {
             self.turn(|member, at| member.go_on(Some(&mut source), &mut measured, at))?;
             if live && shown.elapsed() >= LIVE {
@@ -382,13 +395,12 @@ impl Fleet {
 
     /// One loop iteration: sends, waits, reads, and then calls `go_on` for each connection with input. As in the
     /// daemon, system calls are made back to back, because each one evicts data from the CPU caches.
-    fn turn(
-        &mut self,
-        mut go_on: impl FnMut(&mut Member, Instant) -> Result<(), String>,
-    ) -> Result<(), String> {
+    fn turn(&mut self, mut go_on: impl FnMut(&mut Member, Instant) -> Fallible<()>) -> Fallible<()> {
         self.send();
         match self.poll.poll(&mut self.events, Some(self.timers)) {
-            Err(error) if error.kind() != ErrorKind::Interrupted => return Err(format!("waiting: {error}")),
+            Err(error) if error.kind() != ErrorKind::Interrupted => {
+                return Err(format!("waiting: {error}").into());
+            }
             _ => {}
         }
         let mut arrived = std::mem::take(&mut self.arrived);

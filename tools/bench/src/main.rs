@@ -10,32 +10,35 @@
 //!
 //! # Where to start
 //!
-//! `load.rs`, the closed loop; then `daemons.rs`.
+//! `system.rs` has the servers under test, `workloads.rs` the table of Redis workloads, and `closed_loop.rs` runs a row
+//! on a system. `runner.rs` repeats measurements, and `samples.rs` prints their medians and ratios. `load.rs` is the closed
+//! loop of the native client.
 
 mod backlog;
 mod cache;
 mod cache_disk;
 mod chart;
-mod collection;
-mod daemons;
+mod client;
+mod closed_loop;
 mod fill;
 mod hosts;
+mod interrupt;
 mod keys;
 mod large;
 mod load;
 mod memory;
-mod others;
 mod path;
-mod pipelines;
 mod process;
 mod redis_port;
 mod report;
+mod runner;
 mod samples;
 mod scale_out;
 mod stream;
-mod turns;
+mod system;
 mod udp;
 mod variants;
+mod workloads;
 mod zones;
 
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -51,6 +54,9 @@ use structopt::StructOpt;
 
 use fill::Fill;
 use keys::Choice;
+
+/// Any error, since all of them are only printed.
+type Fallible<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// The daemon's allocator, which keeps the load generator's overhead low.
 #[global_allocator]
@@ -73,7 +79,7 @@ enum Command {
     Redis(redis_port::Options),
     /// Compare the Redis port with Valkey or Redis in three zones, with a set round trip and sync time; needs root
     Zones(zones::Options),
-    /// Measure BullMQ's drain, large values, long streams and requests at the limits, and their cost to other clients; needs Valkey or Redis
+    /// Measure BullMQ's drain and large values, and their cost to other clients; needs Valkey or Redis
     Backlog(backlog::Options),
     /// Compare a large store with Valkey or Redis: checkpoints, restarts, backups and flushes; or let it grow to five nodes
     Large(large::Options),
@@ -141,23 +147,7 @@ struct LoadOptions {
 }
 
 fn main() -> ExitCode {
-    let result = match Command::from_args() {
-        Command::Load(options) => load(&options),
-        Command::Fill { connect, fill } => {
-            turns::catch_signals().and_then(|over| fill.records().store(connect, &over))
-        }
-        Command::Large(options) => large::run(&options),
-        Command::Redis(options) => redis_port::run(&options),
-        Command::Zones(options) => zones::run(&options).map_err(|error| error.to_string()),
-        Command::Backlog(options) => backlog::run(&options),
-        Command::Cache(options) => cache::run(&options).map_err(|error| error.to_string()),
-        Command::CacheDisk(options) => cache_disk::run(&options).map_err(|error| error.to_string()),
-        Command::Memory(options) => memory::run(&options),
-        Command::ScaleOut(options) => scale_out::run(&options),
-        Command::Path(options) => path::run(&options),
-        Command::Stream(options) => stream::run(&options).map_err(|error| error.to_string()),
-    };
-    match result {
+    match run(Command::from_args()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
             eprintln!("haystack-bench: {why}");
@@ -166,7 +156,28 @@ fn main() -> ExitCode {
     }
 }
 
-fn load(options: &LoadOptions) -> Result<(), String> {
+fn run(command: Command) -> Fallible<()> {
+    // These start no servers, so a signal may end them at once.
+    if !matches!(command, Command::Load(_) | Command::Path(_) | Command::Stream(_)) {
+        interrupt::catch()?;
+    }
+    match command {
+        Command::Load(options) => load(&options),
+        Command::Fill { connect, fill } => fill.records().store(connect),
+        Command::Large(options) => large::run(&options),
+        Command::Redis(options) => redis_port::run(&options),
+        Command::Zones(options) => zones::run(&options),
+        Command::Backlog(options) => backlog::run(&options),
+        Command::Cache(options) => cache::run(&options),
+        Command::CacheDisk(options) => cache_disk::run(&options),
+        Command::Memory(options) => memory::run(&options),
+        Command::ScaleOut(options) => scale_out::run(&options),
+        Command::Path(options) => Ok(path::run(&options)?),
+        Command::Stream(options) => Ok(stream::run(&options)?),
+    }
+}
+
+fn load(options: &LoadOptions) -> Fallible<()> {
     let mut addresses = Vec::new();
     for address in options.connect.split(',') {
         let resolved = address.to_socket_addrs().map_err(|error| format!("--connect {address}: {error}"))?;
@@ -180,7 +191,7 @@ fn load(options: &LoadOptions) -> Result<(), String> {
             KeyRing::from_file_text(&text).map_err(|error| format!("{}: {error}", file.display()))?;
     }
     if options.get + options.put + options.cas == 0 || options.connections == 0 || options.outstanding == 0 {
-        return Err("--connections, --outstanding and one of --get, --put, --cas must be above 0".to_owned());
+        return Err("--connections, --outstanding and one of --get, --put, --cas must be above 0".into());
     }
     let (mix, what) = match *options {
         LoadOptions { increments: true, .. } => (load::Mix::Increments, "increments".to_owned()),
@@ -189,22 +200,17 @@ fn load(options: &LoadOptions) -> Result<(), String> {
             (load::Mix::Plain(get, put, cas), format!("get:put:cas {get}:{put}:{cas}"))
         }
     };
+    let name = format!("{} x {} {what}", options.connections, options.outstanding);
     let measured = load::run(&load::Load {
-        name: format!("{} x {} {what}", options.connections, options.outstanding),
-        connections: options.connections,
-        outstanding: options.outstanding,
         value: options.value,
-        keys: options.keys,
         choice: match *options {
             LoadOptions { zipfian: true, keys, .. } => Choice::zipfian(keys),
             LoadOptions { random: true, .. } => Choice::Uniform,
             _ => Choice::Sequential,
         },
-        operations: u64::MAX,
         mix,
-        warm_up: Duration::ZERO,
         duration: Duration::from_secs_f64(options.duration),
-        client,
+        ..load::Load::puts(&name, client, (options.connections, options.outstanding), options.keys)
     })?;
     println!("{}", measured.line());
     Ok(())

@@ -3,24 +3,25 @@
 mod shapes;
 
 use std::num::NonZeroU32;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use haystack_wire::rng::Rng;
 use structopt::StructOpt;
 
-use crate::collection::{Collection, Kind};
-use crate::daemons::Daemons;
-use crate::hosts::HOSTS;
-use crate::keys::Choice;
-use crate::load::{self, Load, Mix};
-use crate::others::Other;
+use crate::client::{self, Pipeline};
+use crate::keys::{Choice, randomize};
+use crate::load::{self, Load, Mix, numbered};
 use crate::report::machine;
-use crate::samples::{Samples, Unit};
-use crate::variants::{Variants, select};
-use crate::{process, turns};
+use crate::samples::{Ratios, Samples, Unit};
+use crate::system::{Daemons, MEMORY, Setup, System as _, Valkey};
+use crate::variants::Variants;
+use crate::{Fallible, interrupt, process, runner};
 
 /// The number of connections, and of writes in flight on each.
 const CLIENTS: (usize, usize) = (4, 64);
+const IN_FLIGHT: usize = CLIENTS.0 * CLIENTS.1;
+/// The longest that the writes may take.
+const PATIENCE: Duration = Duration::from_secs(1800);
 /// The time that every system gets to release its buffers after the last write.
 const IDLE: Duration = Duration::from_secs(2);
 /// The default value sizes.
@@ -36,23 +37,17 @@ pub(crate) struct Options {
     /// Value sizes in bytes [default: 100,1000, followed by thirteen typical shapes of data]
     #[structopt(long, use_delimiter = true)]
     values: Vec<usize>,
-    /// Instead of records, measure one collection of each of these types, with --records elements. Fields and members
-    /// have 16 bytes, and values and list elements 100
-    #[structopt(long, use_delimiter = true, possible_values = &Kind::ALL.map(|(name, _)| name))]
-    types: Vec<String>,
     /// First of 26 TCP ports on 127.0.0.1
     #[structopt(long, default_value = "7480")]
     port: u16,
 }
 
 /// Fills one system at a time, and prints the tables.
-pub(crate) fn run(options: &Options) -> Result<(), String> {
-    let over = &*turns::catch_signals()?;
-    let mut tables =
-        vec![if options.types.is_empty() { records(options, over)? } else { elements(options, over)? }];
-    if options.types.is_empty() && options.values.is_empty() {
+pub(crate) fn run(options: &Options) -> Fallible<()> {
+    let mut tables = vec![records(options)?];
+    if options.values.is_empty() {
         for variant in options.variants.all() {
-            tables.extend(shapes::measure(options, variant, over)?);
+            tables.extend(shapes::measure(options, variant)?);
         }
     }
     println!("{}", machine());
@@ -60,59 +55,52 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     Ok(())
 }
 
-fn records(options: &Options, over: &AtomicBool) -> Result<Samples, String> {
+fn records(options: &Options) -> Fallible<Samples> {
     let keys = u64::from(options.records.get());
     // Replies arrive out of order, so the load runs a little into a second pass over the keys.
-    let operations = keys + (CLIENTS.0 * CLIENTS.1) as u64;
-    let mut table = Samples::new(format!("Resident memory of the largest process, {keys} records"));
+    let operations = keys + IN_FLIGHT as u64;
+    let mut table =
+        Samples::comparing(format!("Resident memory of the largest process, {keys} records"), Ratios::InRow);
     let values = if options.values.is_empty() { &VALUES[..] } else { &options.values };
-    for &value in (0..options.variants.runs.get()).flat_map(|_| values) {
+    runner::compare(options.variants.runs, values, |_, &value| {
         let row = format!("Values of {value} B");
-        let redis = Other::Redis.start(options.port)?.ok_or("redis-server is not installed")?;
-        redis.fill(keys, value).map_err(|error| format!("filling {}: {error}", redis.version))?;
+        let valkey = Valkey::start(false, Setup::single(MEMORY, options.port))?;
+        client::send_all(&valkey.addresses(), 1, sets(keys, value))?;
         process::pause(IDLE);
-        let baseline = redis.resident()?;
-        table.add(&row, &redis.version, Unit::Megabytes, baseline);
-        drop(redis);
+        table.compare(&row, valkey.name(), Unit::Megabytes, valkey.resident()?);
+        drop(valkey);
         for variant in options.variants.all() {
-            let daemons = Daemons::of(variant, HOSTS, &options.variants.dir, over)?;
-            let puts = daemons.puts(&format!("{variant}: {row}"), CLIENTS, keys);
-            let load = Load { value, operations, choice: Choice::Permuted, mix: Mix::RandomValues, ..puts };
-            eprintln!("{}", load::run_until(&load, over)?.line());
-            turns::check(over)?;
+            let daemons = Daemons::start(variant, Setup::new(&options.variants.dir, None))?;
+            let puts = Load::puts(&format!("{variant}: {row}"), daemons.client(), CLIENTS, keys);
+            let load = Load {
+                value,
+                operations,
+                choice: Choice::Permuted,
+                mix: Mix::RandomValues,
+                duration: PATIENCE,
+                ..puts
+            };
+            eprintln!("{}", load::run(&load)?.line());
+            interrupt::check()?;
             process::pause(IDLE);
-            let resident = daemons.resident()?;
+            table.compare(&row, variant, Unit::Megabytes, daemons.resident()?);
             daemons.expect_records(keys)?;
-            table.add(&row, variant, Unit::Megabytes, resident);
-            table.add(format!("{row}, ratio"), variant, Unit::Ratio, resident / baseline);
         }
-    }
+        Ok(())
+    })?;
     Ok(table)
 }
 
-fn elements(options: &Options, over: &AtomicBool) -> Result<Samples, String> {
-    let count = options.records.get();
-    let mut table = Samples::new(format!("Resident bytes per element, {count} elements"));
-    for kind in (0..options.variants.runs.get()).flat_map(|_| select(&Kind::ALL, &options.types)) {
-        let row = format!("{kind:?}");
-        let growth = |port, resident: &dyn Fn() -> Result<f64, String>| {
-            let empty = resident()?;
-            Collection { port, kind, key: row.clone() }.resize(count.into())?;
-            turns::check(over)?;
-            process::pause(IDLE);
-            resident().map(|full| (full - empty) * 1e6 / f64::from(count))
-        };
-        let redis = Other::Redis.start(options.port)?.ok_or("redis-server is not installed")?;
-        let baseline = growth(options.port, &|| redis.resident())?;
-        table.add(&row, &redis.version, Unit::Number, baseline.round());
-        drop(redis);
-        for variant in options.variants.all() {
-            let port = options.port + 1;
-            let daemons = Daemons::with_redis_ports(variant, &options.variants.dir, "", port, over)?;
-            let bytes = growth(port, &|| daemons.resident())?;
-            table.add(&row, variant, Unit::Number, bytes.round());
-            table.add(format!("{row}, ratio"), variant, Unit::Ratio, bytes / baseline);
+/// SETs of `keys` records with random values of `value` bytes, in the order in which the daemons get them.
+fn sets(keys: u64, value: usize) -> impl Iterator<Item = Fallible<Pipeline>> {
+    let mut rng = Rng::from_u64(0);
+    let mut value = vec![0; value];
+    (0..keys).step_by(IN_FLIGHT).map(move |first| {
+        let mut sets = Pipeline::default();
+        for number in (first..keys).take(IN_FLIGHT) {
+            randomize(&mut value, &mut rng);
+            sets.push(&[b"SET", &numbered(Choice::Permuted.pick(keys, number, &mut rng)), &value]);
         }
-    }
-    Ok(table)
+        Ok(sets)
+    })
 }

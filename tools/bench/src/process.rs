@@ -1,25 +1,40 @@
-//! Child processes that are stopped when a measurement ends.
+//! Finds programs, stops child processes, reads what they use, and waits for them.
 
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use crate::{Fallible, interrupt};
 
 /// The grace period between SIGTERM and SIGKILL.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The usual pause between two looks at a condition.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The unit of the times in `/proc/PID/stat`.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
 
 /// The path of an executable in `dir`, or else where the launcher looks for it.
-pub(crate) fn program_in(dir: Option<&Path>, name: &str) -> Result<PathBuf, String> {
+pub(crate) fn program_in(dir: Option<&Path>, name: &str) -> Fallible<PathBuf> {
     let path = dir.map_or_else(|| haystack_launcher::locate(name), |dir| dir.join(name));
     if !path.is_file() {
-        return Err(format!("{} does not exist; build it first", path.display()));
+        return Err(format!("{} does not exist; build it first", path.display()).into());
     }
     Ok(path)
+}
+
+/// Where a program is on the `PATH`, if it is installed.
+pub(crate) fn installed(program: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).map(|directory| directory.join(program)).find(|file| file.is_file())
+}
+
+/// A new directory, which is removed when the handle is dropped.
+pub(crate) fn temp_dir_in(parent: &Path) -> Fallible<TempDir> {
+    let created = tempfile::Builder::new().prefix("haystack-bench-").tempdir_in(parent);
+    Ok(created.map_err(|error| format!("{}: {error}", parent.display()))?)
 }
 
 /// A child process that is terminated when this handle is dropped.
@@ -53,25 +68,15 @@ impl Drop for Process {
     }
 }
 
-/// Waits until `is_ready` reports that the service is ready. Returns false if a process exits or `limit` passes first.
-pub(crate) fn serve(processes: &mut [Process], limit: Duration, mut is_ready: impl FnMut() -> bool) -> bool {
-    let mut there = false;
-    until(limit, || {
-        there = is_ready();
-        there || processes.iter_mut().any(Process::has_ended)
-    });
-    there
-}
-
 /// A memory field of `/proc/PID/status`, in MB.
 ///
 /// # Errors
 /// If the process has exited.
-pub(crate) fn memory(process: u32, field: &str) -> Result<f64, String> {
+pub(crate) fn memory(process: u32, field: &str) -> Fallible<f64> {
     let path = format!("/proc/{process}/status");
     let status = std::fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
     let line = status.lines().find_map(|line| line.strip_prefix(field)).ok_or("no such field")?;
-    let kib: f64 = line.trim().trim_end_matches(" kB").parse().map_err(|_| "no such number".to_owned())?;
+    let kib: f64 = line.trim().trim_end_matches(" kB").parse()?;
     Ok(kib * 1024.0 / 1e6)
 }
 
@@ -92,7 +97,7 @@ pub(crate) fn family_resident(process: u32) -> f64 {
 ///
 /// # Errors
 /// If the process has exited.
-pub(crate) fn processor_time(process: u32) -> Result<Duration, String> {
+pub(crate) fn processor_time(process: u32) -> Fallible<Duration> {
     Ok(thread_times(process)?.into_iter().map(|(_, time)| time).sum())
 }
 
@@ -100,7 +105,7 @@ pub(crate) fn processor_time(process: u32) -> Result<Duration, String> {
 ///
 /// # Errors
 /// If the process has exited.
-pub(crate) fn lifetime_processor_time(process: u32) -> Result<Duration, String> {
+pub(crate) fn lifetime_processor_time(process: u32) -> Fallible<Duration> {
     let path = format!("/proc/{process}/stat");
     let stat = std::fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
     // `utime` and `stime` are the 12th and 13th fields after the program's name (proc_pid_stat(5)).
@@ -112,7 +117,7 @@ pub(crate) fn lifetime_processor_time(process: u32) -> Result<Duration, String> 
 ///
 /// # Errors
 /// If the process has exited.
-pub(crate) fn thread_times(process: u32) -> Result<Vec<(PathBuf, Duration)>, String> {
+pub(crate) fn thread_times(process: u32) -> Fallible<Vec<(PathBuf, Duration)>> {
     let tasks = format!("/proc/{process}/task");
     let mut times = Vec::new();
     for task in std::fs::read_dir(&tasks).map_err(|error| format!("{tasks}: {error}"))?.flatten() {
@@ -141,14 +146,31 @@ pub(crate) fn pause(duration: Duration) {
 }
 
 /// Polls a condition. Returns false if `limit` passes first.
-#[expect(clippy::disallowed_methods, reason = "other systems tell no one when they are ready")]
 pub(crate) fn until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    let begin = Instant::now();
+    let begin = now();
     while !condition() {
         if begin.elapsed() > limit {
             return false;
         }
-        std::thread::sleep(POLL_INTERVAL);
+        pause(POLL_INTERVAL);
     }
     true
+}
+
+/// Repeats a step until it returns true, with a pause of `interval`. Fails with the step, after `limit`, or on a signal.
+pub(crate) fn wait_for(
+    goal: &str,
+    limit: Duration,
+    interval: Duration,
+    mut step: impl FnMut() -> Fallible<bool>,
+) -> Fallible<()> {
+    let begin = now();
+    while !step()? {
+        interrupt::check()?;
+        if begin.elapsed() > limit {
+            return Err(format!("timed out after {limit:?} while waiting for {goal}").into());
+        }
+        pause(interval);
+    }
+    Ok(())
 }

@@ -1,24 +1,28 @@
-//! Compares the daemon's Redis port with a Redis primary that has two asynchronous replicas.
+//! Compares the daemon's Redis port on loopback with a Valkey primary that has two asynchronous replicas.
 
 mod bulk;
-mod collections;
-mod comparison;
 mod costs;
 mod queues;
-mod strings;
+mod rates;
 mod tool;
 
-use std::sync::atomic::AtomicBool;
+use std::path::Path;
 use std::time::Duration;
 
 use structopt::StructOpt;
 
+use crate::closed_loop::Load;
 use crate::fill::Fill;
+use crate::hosts::HOSTS;
 use crate::report::machine;
 use crate::samples::Samples;
-use crate::turns;
-use crate::variants::{Variants, seconds, select};
-use comparison::Comparison;
+use crate::system::{Product, Setup, System};
+use crate::variants::{Variants, seconds};
+use crate::workloads::Workload;
+use crate::{Fallible, workloads};
+
+/// The number of connections, or of jobs at a time.
+const CLIENTS: u16 = 64;
 
 #[derive(StructOpt)]
 pub(crate) struct Options {
@@ -26,16 +30,21 @@ pub(crate) struct Options {
     variants: Variants,
     #[structopt(flatten)]
     fill: Fill,
-    /// Workloads to measure [default: all but set-100k, which needs up to 10 GB of disk, and celery, bullmq and costs, which install their libraries]
-    #[structopt(long, use_delimiter = true, possible_values = &workload_names())]
+    /// Workloads to measure; set-100k needs up to 10 GB of disk, and bullmq and costs install their libraries
+    #[structopt(
+        long,
+        default_value = "get,set,set-p16,get-p16,hset",
+        use_delimiter = true,
+        possible_values = &[workloads::names(), vec![bulk::NAME, costs::NAME]].concat()
+    )]
     workloads: Vec<String>,
-    /// Ratios that `costs` measures [default: all]
+    /// Ratios that `costs` measures. Any other workload's processor time is compared with Valkey's [default: all ratios]
     #[structopt(long, use_delimiter = true, possible_values = &costs::ratio_names())]
     ratios: Vec<String>,
-    /// Database for the queue libraries
+    /// Database for BullMQ
     #[structopt(long, default_value = "0")]
     database: u8,
-    /// First TCP port on 127.0.0.1; Redis and each cluster use three
+    /// First TCP port on 127.0.0.1; Valkey and each cluster use three
     #[structopt(long, default_value = "7480")]
     port: u16,
     /// Seconds per measurement
@@ -43,48 +52,38 @@ pub(crate) struct Options {
     duration: Duration,
 }
 
-fn workload_names() -> Vec<&'static str> {
-    [
-        &strings::WORKLOADS.map(|(name, _)| name)[..],
-        &collections::WORKLOADS.map(|(name, _)| name),
-        &queues::WORKLOADS.map(|(name, _)| name),
-        &[bulk::NAME, costs::NAME],
-    ]
-    .concat()
+impl Options {
+    /// The setup of the system number `index`, with room for the `added` bytes of the workloads.
+    fn setup(&self, dir: &Path, index: usize, added: u64) -> Setup {
+        Setup::new(dir, self.port + HOSTS * index as u16).with_memory_limit(self.fill.limit_mib(added))
+    }
+
+    /// Starts and fills a system.
+    fn start(&self, product: Product, setup: Setup) -> Fallible<Box<dyn System>> {
+        let system = product.start(setup)?;
+        system.store(self.fill.records())?;
+        Ok(system)
+    }
+}
+
+/// A load whose clients all use one server. None sends WAIT, so Valkey's replicas are asynchronous.
+fn load<'a>(system: &'a dyn System, workload: &'a Workload, server: usize) -> Load<'a> {
+    Load { system, workload, clients: CLIENTS, places: vec![server], awaits_replica: false }
 }
 
 /// Runs the selected measurements and prints the tables.
-pub(crate) fn run(options: &Options) -> Result<(), String> {
-    let names = &options.workloads;
-    let over = turns::catch_signals()?;
+pub(crate) fn run(options: &Options) -> Fallible<()> {
+    let is_selected = |wanted| options.workloads.iter().any(|name| name == wanted);
+    let workloads = workloads::named(&options.workloads);
     let mut tables = String::new();
-    if names.is_empty() || names.iter().any(|name| name != bulk::NAME && name != costs::NAME) {
-        tables += &compare(options, &over)?;
+    if !workloads.is_empty() {
+        tables += &rates::run(options, &workloads)?;
     }
-    if names.iter().any(|name| name == bulk::NAME) {
-        tables += &bulk::run(options, &over)?.to_string();
+    if is_selected(bulk::NAME) {
+        tables += &bulk::run(options)?.to_string();
     }
     let mut ratios = Samples::new("Processor time of all servers");
-    let has_costs = names.iter().any(|name| name == costs::NAME);
-    let result = if has_costs { costs::run(options, &mut ratios, &over) } else { Ok(()) };
+    let result = if is_selected(costs::NAME) { costs::run(options, &mut ratios) } else { Ok(()) };
     print!("{}; filled with {} keys\n{tables}{ratios}", machine(), options.fill.records().keys);
     result
-}
-
-/// Runs the workloads that share one set of servers, and returns their tables.
-fn compare(options: &Options, over: &AtomicBool) -> Result<String, String> {
-    let names = &options.workloads;
-    let libraries = if names.is_empty() { Vec::new() } else { select(&queues::WORKLOADS, names) };
-    let on_strings = select(&strings::WORKLOADS, names);
-    let on_collections = select(&collections::WORKLOADS, names);
-    let seconds = options.duration.as_secs_f64();
-    let per_run: u64 = libraries.iter().map(|library| library.added_bytes(seconds)).sum();
-    let added = per_run * u64::from(options.variants.runs.get())
-        + if on_strings.is_empty() { 0 } else { strings::ADDED_BYTES }
-        + on_collections.len() as u64 * collections::ADDED_BYTES;
-    let mut comparison = Comparison::start(options, added, over)?;
-    let jobs = queues::run(&comparison, &libraries)?;
-    strings::run(&mut comparison, &on_strings)?;
-    collections::run(&mut comparison, &on_collections)?;
-    Ok(format!("{comparison}{jobs}"))
 }

@@ -16,6 +16,8 @@ pub(crate) enum Unit {
     /// A fraction, which is printed as a percentage.
     Share,
     Number,
+    /// A number without decimals.
+    Whole,
     /// The samples are summed, because a median would hide a failure in a single run.
     Total,
 }
@@ -31,6 +33,7 @@ impl Unit {
             Self::Seconds => format!("{value:.2} s"),
             Self::Megabytes => format!("{value:.0} MB"),
             Self::Share => format!("{:.0} %", value * 100.0),
+            Self::Whole => format!("{value:.0}"),
             Self::Number | Self::Total => ((value * 10.0).round() / 10.0).to_string(),
         }
     }
@@ -48,6 +51,17 @@ fn median(sorted: &[f64]) -> f64 {
     sorted[(sorted.len() - 1) / 2].midpoint(sorted[sorted.len() / 2])
 }
 
+/// Where [`Samples::compare`] shows a system's ratio to the baseline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ratios {
+    /// Instead of the system's value.
+    InPlace,
+    /// In a further column for each system but the baseline.
+    InColumn,
+    /// In a further row.
+    InRow,
+}
+
 /// Rows and columns appear in the order of their first samples. A table without samples prints nothing.
 #[derive(Debug)]
 pub(crate) struct Samples {
@@ -56,11 +70,46 @@ pub(crate) struct Samples {
     columns: Vec<String>,
     /// The unit and the sorted samples of each cell, by row and column.
     cells: BTreeMap<(String, String), (Unit, Vec<f64>)>,
+    ratios: Ratios,
+    /// For each row, the first system that was compared, and its latest value.
+    baselines: BTreeMap<String, (String, f64)>,
 }
 
 impl Samples {
     pub(crate) fn new(title: impl Display) -> Self {
-        Self { title: title.to_string(), rows: Vec::new(), columns: Vec::new(), cells: BTreeMap::new() }
+        Self::comparing(title, Ratios::InPlace)
+    }
+
+    pub(crate) fn comparing(title: impl Display, ratios: Ratios) -> Self {
+        let title = title.to_string();
+        Self {
+            title,
+            rows: Vec::new(),
+            columns: Vec::new(),
+            cells: BTreeMap::new(),
+            ratios,
+            baselines: BTreeMap::new(),
+        }
+    }
+
+    /// Adds a system's value and its ratio to the baseline's in the same run. The baseline is first in every run.
+    pub(crate) fn compare(&mut self, row: impl Display, system: impl Display, unit: Unit, value: f64) {
+        let system = system.to_string();
+        let (first, baseline) = self.baselines.entry(row.to_string()).or_insert((system.clone(), value));
+        let is_baseline = *first == system;
+        if is_baseline {
+            *baseline = value;
+        }
+        let ratio = value / *baseline;
+        if is_baseline || self.ratios != Ratios::InPlace {
+            self.add(&row, &system, unit, value);
+        }
+        match self.ratios {
+            Ratios::InRow => self.add(format!("{row}, ratio"), system, Unit::Ratio, ratio),
+            _ if is_baseline => {}
+            Ratios::InColumn => self.add(row, format!("{system}: ratio"), Unit::Ratio, ratio),
+            Ratios::InPlace => self.add(row, system, Unit::Ratio, ratio),
+        }
     }
 
     pub(crate) fn add(&mut self, row: impl Display, column: impl Display, unit: Unit, value: f64) {
@@ -128,5 +177,19 @@ mod tests {
         let expected =
             "\n| Result | b | a |\n|---|---|---|\n| PUT | 1.50 (1.00 to 3.00) |  |\n| Failed |  | 2 |\n";
         assert_eq!(table.to_string(), expected);
+    }
+
+    #[test]
+    fn each_ratio_refers_to_the_baseline_of_its_own_run() {
+        let mut table = Samples::comparing("Rate", Ratios::InColumn);
+        for (baseline, value) in [(10.0, 20.0), (100.0, 50.0), (40.0, 30.0)] {
+            table.compare("SET", "a", Unit::Whole, baseline);
+            table.compare("SET", "b", Unit::Whole, value);
+        }
+        assert!(
+            table
+                .to_string()
+                .ends_with("b: ratio |\n|---|---|---|---|\n| SET | 40 | 30 | 0.75 (0.50 to 2.00) |\n")
+        );
     }
 }

@@ -3,24 +3,22 @@
 //! The clients pipeline their writes. A throttled daemon answers only once per period, so saturating it takes hundreds
 //! of writes in flight, and one datagram per write would make the load generator the bottleneck.
 
-use std::collections::BTreeMap;
-use std::num::{NonZeroU8, NonZeroU16};
+use std::num::{NonZeroU8, NonZeroU16, NonZeroU32};
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use haystack_client::{GroupStatus, Status};
 use haystack_launcher::cgroup::Cgroup;
 use structopt::StructOpt;
 
-use crate::chart::{self, Bar, Panel};
-use crate::daemons::{Daemons, counter, partitions};
+use crate::chart::{self, Panel};
 use crate::load::{self, Load, Mix};
-use crate::process;
 use crate::report::{Measured, machine};
-use crate::samples::{Samples, Unit};
-use crate::turns::{self, Run};
+use crate::runner::{self, Turn};
+use crate::samples::{Ratios, Samples, Unit};
+use crate::system::{Daemons, Setup, System as _, counter, partitions, thread_usage};
 use crate::variants::{Partitions, Variant, seconds, select};
+use crate::{Fallible, interrupt, process};
 
 /// With random keys, a client's pipeline is divided among all leaders, so its batches shrink as the cluster grows. With a
 /// hash tag per client, they keep their size.
@@ -66,7 +64,7 @@ pub(crate) struct Options {
     duration: Duration,
     /// Repetitions, each with new clusters; the tables show medians
     #[structopt(long, default_value = "1")]
-    runs: NonZeroU8,
+    runs: NonZeroU32,
     /// Directory of the cgroup in which to create the daemons' cgroups [default: the root cgroup]
     #[structopt(long)]
     cgroup: Option<PathBuf>,
@@ -99,72 +97,55 @@ struct Interval {
 }
 
 /// Measures every cluster size, and prints one table per workload.
-pub(crate) fn run(options: &Options) -> Result<(), String> {
+pub(crate) fn run(options: &Options) -> Fallible<()> {
     if !options.nodes.iter().all(|nodes| (3..=64).contains(nodes)) || !(1.0..=100.0).contains(&options.quota)
     {
-        return Err("--nodes must be from 3 to 64, and --quota from 1 to 100".to_owned());
+        return Err("--nodes must be from 3 to 64, and --quota from 1 to 100".into());
     }
-    let over = &*turns::catch_signals()?;
     let workloads = select(&WORKLOADS, &options.workloads);
     let share = options.quota / 100.0;
-    let mut tables: Vec<Samples> = workloads.iter().map(|(title, _)| Samples::new(title)).collect();
-    for _ in 0..options.runs.get() {
-        let mut baselines = vec![None; workloads.len()];
-        for &nodes in &options.nodes {
-            let cluster = Cluster::start(nodes, options, over)?;
-            let clients =
-                (usize::from(nodes) * usize::from(options.clients.get()), options.outstanding.get().into());
-            let start_load = |(title, mix)| {
-                let puts = cluster.daemons.puts(
-                    &format!("{nodes} nodes: {title}"),
-                    clients,
-                    KEYS_PER_NODE * u64::from(nodes),
-                );
-                load::in_turns(Load { mix, ..puts }, over)
-            };
-            if options.partitions_per_node.is_none() && nodes > 3 {
-                cluster.spread(&start_load(WORKLOADS[0].1)?, share, over)?;
-            }
-            cluster.await_leaders(over)?;
-            for ((&workload, table), baseline) in workloads.iter().zip(&mut tables).zip(&mut baselines) {
-                let run = start_load(workload)?;
-                let free = cluster.measure(&run, None, SHORT_RUN)?;
-                let limited = cluster.measure(&run, Some(share), options.duration)?;
-                turns::check(over)?;
-                eprintln!("{}", limited.measured.line());
-                record(table, nodes, share, [&free, &limited], baseline);
-            }
+    let mut tables =
+        Vec::from_iter(workloads.iter().map(|(title, _)| Samples::comparing(title, Ratios::InRow)));
+    runner::compare(options.runs, &options.nodes, |_, &nodes| {
+        let cluster = Cluster::start(nodes, options)?;
+        let clients =
+            (usize::from(nodes) * usize::from(options.clients.get()), options.outstanding.get().into());
+        let start_load = |(title, mix)| {
+            let name = format!("{nodes} nodes: {title}");
+            let puts = Load::puts(&name, cluster.daemons.client(), clients, KEYS_PER_NODE * u64::from(nodes));
+            load::in_turns(Load { mix, ..puts })
+        };
+        if options.partitions_per_node.is_none() && nodes > 3 {
+            cluster.spread(&mut start_load(WORKLOADS[0].1)?, share)?;
         }
-    }
+        cluster.await_leaders();
+        for (&workload, table) in workloads.iter().zip(&mut tables) {
+            let run = &mut start_load(workload)?;
+            let free = cluster.measure(run, None, SHORT_RUN)?;
+            let limited = cluster.measure(run, Some(share), options.duration)?;
+            interrupt::check()?;
+            eprintln!("{}", limited.measured.line());
+            record(table, nodes, share, [&free, &limited]);
+        }
+        Ok(())
+    })?;
     let Options { quota, clients, outstanding, .. } = options;
     println!("{}; per node {quota} % of a core and {clients} clients x {outstanding} pipelined", machine());
     tables.iter().for_each(|table| print!("{table}"));
-    let panels = workloads.iter().zip(&tables).map(|((title, _), table)| {
-        let bars = table.medians(THROUGHPUT).into_iter().map(|(name, rate)| Bar {
-            name,
-            rate,
-            is_highlighted: true,
-        });
-        Panel { title, bars: bars.collect() }
-    });
-    options.chart.as_ref().map_or(Ok(()), |file| chart::write(file, &panels.collect::<Vec<_>>()))
+    let panels = workloads
+        .iter()
+        .zip(&tables)
+        .map(|((title, _), table)| Panel { title, bars: table.medians(THROUGHPUT) });
+    Ok(options.chart.as_ref().map_or(Ok(()), |file| chart::write(file, &panels.collect::<Vec<_>>()))?)
 }
 
-/// Adds one cluster's results to its column. The first cluster of a run sets `baseline`.
-fn record(
-    table: &mut Samples,
-    nodes: u16,
-    share: f64,
-    [free, limited]: [&Interval; 2],
-    baseline: &mut Option<[f64; 3]>,
-) {
-    let mut add = |row: &str, unit, value| table.add(row, format!("{nodes} nodes"), unit, value);
-    let rates = [limited.measured.rate(), limited.projected, free.projected];
-    let rows = [THROUGHPUT, "Projection to a core per node", "Projection from a run without quota"];
-    for ((row, rate), baseline) in rows.into_iter().zip(rates).zip(*baseline.get_or_insert(rates)) {
-        add(row, Unit::Rate, rate);
-        add(&format!("{row}, ratio"), Unit::Ratio, rate / baseline);
-    }
+/// Adds one cluster's results to its column.
+fn record(table: &mut Samples, nodes: u16, share: f64, [free, limited]: [&Interval; 2]) {
+    let column = format!("{nodes} nodes");
+    table.compare(THROUGHPUT, &column, Unit::Rate, limited.measured.rate());
+    table.compare("Projection to a core per node", &column, Unit::Rate, limited.projected);
+    table.compare("Projection from a run without quota", &column, Unit::Rate, free.projected);
+    let mut add = |row: &str, unit, value| table.add(row, &column, unit, value);
     add("Partitions", Unit::Number, limited.partitions as f64);
     add("p99", Unit::Micros, limited.measured.percentile(0.99));
     add("Quota used, busiest thread", Unit::Share, limited.busiest_cpu / share);
@@ -178,26 +159,23 @@ fn record(
 }
 
 impl Cluster {
-    fn start(nodes: u16, options: &Options, over: &AtomicBool) -> Result<Self, String> {
+    fn start(nodes: u16, options: &Options) -> Fallible<Self> {
         let parent = options.cgroup.as_deref();
         let cgroups = (0..nodes).map(|node| Cgroup::for_cpu(parent, node)).collect::<Result<Vec<_>, _>>()?;
         let count = options.partitions_per_node.map(|each| u32::from(each.get()) * u32::from(nodes));
-        let variant = Variant {
-            partitions: count.map_or(Partitions::Auto, Partitions::Count),
-            durable: false,
-            binaries: None,
-        };
-        let daemons = Daemons::of(variant, nodes, &std::env::temp_dir(), over)?;
+        let partitions = count.map_or(Partitions::Auto, Partitions::Count);
+        let setup = Setup { servers: nodes, ..Setup::new(std::env::temp_dir(), None) };
+        let daemons = Daemons::start(Variant { partitions, durable: false, binaries: None }, setup)?;
         cgroups.iter().zip(daemons.pids()).try_for_each(|(cgroup, process)| cgroup.add(process))?;
         Ok(Self { daemons, cgroups })
     }
 
-    fn limit(&self, share: Option<f64>) -> Result<(), String> {
-        self.cgroups.iter().try_for_each(|cgroup| cgroup.limit_cpu(share))
+    fn limit(&self, share: Option<f64>) -> Fallible<()> {
+        Ok(self.cgroups.iter().try_for_each(|cgroup| cgroup.limit_cpu(share))?)
     }
 
     /// Keeps the only leader busy until the cluster has split by itself, and waits for the partitions to move.
-    fn spread(&self, run: &Run<'_>, share: f64, over: &AtomicBool) -> Result<(), String> {
+    fn spread(&self, run: &mut Turn<'_>, share: f64) -> Fallible<()> {
         let mut observe = self.daemons.observer()?;
         let nodes = self.cgroups.len();
         let mut count = 1;
@@ -205,7 +183,7 @@ impl Cluster {
         self.limit(Some(share))?;
         while count < nodes && elapsed < SPREAD_TIMEOUT {
             run(SPREAD_RUN)?;
-            turns::check(over)?;
+            interrupt::check()?;
             count = partitions(&observe()?[0]).count();
             elapsed += SPREAD_RUN;
         }
@@ -216,48 +194,35 @@ impl Cluster {
             .map(drop)
     }
 
-    fn await_leaders(&self, over: &AtomicBool) -> Result<(), String> {
+    fn await_leaders(&self) {
         let is_preferred = |group: &GroupStatus| {
             group.leader.map(|ballot| ballot.node) == group.replicas.first().map(|first| first.node)
         };
-        let mut connection = self.daemons.connect()?;
         let is_ready = || {
-            turns::check(over).is_err()
-                || connection.status().is_ok_and(|status| partitions(&status).all(is_preferred))
+            interrupt::is_requested()
+                || self.daemons.status(0).is_ok_and(|status| partitions(&status).all(is_preferred))
         };
         if !process::until(LEADER_TIMEOUT, is_ready) {
             eprintln!("measuring although some partitions do not have their preferred leader");
         }
-        Ok(())
-    }
-
-    /// The CPU time of every thread of every daemon.
-    fn thread_times(&self) -> Result<BTreeMap<PathBuf, Duration>, String> {
-        let daemons: Result<Vec<_>, _> = self.daemons.pids().into_iter().map(process::thread_times).collect();
-        Ok(daemons?.into_iter().flatten().collect())
     }
 
     /// Warms up and measures, with each daemon limited to `share` of a core.
-    #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
-    fn measure(&self, run: &Run<'_>, share: Option<f64>, duration: Duration) -> Result<Interval, String> {
+    fn measure(&self, run: &mut Turn<'_>, share: Option<f64>, duration: Duration) -> Fallible<Interval> {
         let generator_time = || process::processor_time(std::process::id());
         let mut observe = self.daemons.observer()?;
         let initial = observe()?;
         self.limit(share)?;
         let warm_up = run(SHORT_RUN)?;
         let before = observe()?;
-        let threads = self.thread_times()?;
-        let generator = generator_time()?;
-        let begin = Instant::now();
-        let waited = process::run_queue_time();
-        let mut measured = run(duration)?;
-        let waited = process::run_queue_time().saturating_sub(waited);
-        let elapsed = begin.elapsed();
-        let generator = generator_time()?.saturating_sub(generator);
-        let since_start = |(thread, time): (PathBuf, Duration)| {
-            time.saturating_sub(threads.get(&thread).copied().unwrap_or_default())
-        };
-        let used: Vec<Duration> = self.thread_times()?.into_iter().map(since_start).collect();
+        let ((mut measured, waited, elapsed, generator), used) = thread_usage(&self.daemons, || {
+            let generator = generator_time()?;
+            let begin = process::now();
+            let waited = process::run_queue_time();
+            let measured = run(duration)?;
+            let waited = process::run_queue_time().saturating_sub(waited);
+            Ok((measured, waited, begin.elapsed(), generator_time()?.saturating_sub(generator)))
+        })?;
         self.limit(None)?;
         let after = observe()?;
         let increase = |since: &[Status], name| counter(&after, name).saturating_sub(counter(since, name));

@@ -37,16 +37,11 @@ impl Display for Partitions {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, StructOpt)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Variant {
-    /// Number of partitions, or `auto`
-    #[structopt(long, default_value = "auto")]
     pub(crate) partitions: Partitions,
-    /// Use durable mode instead of memory mode
-    #[structopt(long)]
     pub(crate) durable: bool,
     /// The directory of another release's daemon.
-    #[structopt(skip)]
     pub(crate) binaries: Option<&'static Path>,
 }
 
@@ -54,6 +49,9 @@ pub(crate) struct Variant {
 const PRESETS: &str = "memory_share = \"most\"\nresp_threads = \"auto\"\nresp_redeliver = \"unread\"\n";
 
 impl Variant {
+    /// What `haystackctl init` configures.
+    pub(crate) const DEFAULT: Self = Self { partitions: Partitions::Auto, durable: true, binaries: None };
+
     /// The lines of the daemons' configuration file.
     pub(crate) fn settings(self) -> String {
         let quote = if self.partitions == Partitions::Auto { "\"" } else { "" };

@@ -1,56 +1,45 @@
 //! Measures the Redis port on one hot key or queue, with servers and clients in three zones.
 
 mod bullmq;
-mod clients;
-mod systems;
-mod workloads;
+mod layout;
 
-use std::collections::BTreeMap;
-use std::num::NonZeroU16;
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::num::{NonZeroU16, NonZeroU32};
+use std::time::Duration;
 
 use structopt::StructOpt;
 
+use crate::closed_loop::{Length, Load, Outcome};
 use crate::fill::Fill;
 use crate::hosts::{self, Delays, HOSTS, Hosts};
 use crate::report::machine;
-use crate::samples::{Samples, Unit};
-use crate::turns;
-use crate::variants::{seconds, select};
+use crate::samples::{Ratios, Samples, Unit};
+use crate::system::System;
+use crate::variants::seconds;
+use crate::workloads::{self, Clients, Driver, Workload};
+use crate::{Fallible, runner};
 use bullmq::BullMq;
-use clients::{Load, Outcome};
-use systems::{Layout, System};
-use workloads::{WORKLOADS, Workload};
-
-/// Any error, since all of them are only printed.
-type Fallible<T> = Result<T, Box<dyn std::error::Error>>;
+use layout::Layout;
 
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(40);
-/// The first backlog per client, for workloads that consume one.
-const BACKLOG_MIN: u64 = 20;
-/// The bytes per second of `--duration` for which a workload that adds data gets room.
-const ADDED_BYTES_PER_S: f64 = 4e6;
+const DEFAULT_WORKLOADS: &str = "get,near-get,far-get,set,incr,hset,zadd,zpopmin,xadd,group,own-group,rq-multi,watch,\
+    rate-limit,dependent-reads,brpop,pipeline,bullmq";
 
 #[derive(StructOpt)]
 pub(crate) struct Options {
     /// Systems to measure; ratios refer to the first. Each is `valkey`, or a number of partitions or `auto` on three
-    /// daemons. Append `x1` or `x6` for one or six, or `x3+3` for three that become six under the load. Append
-    /// `-near` to have all clients in one preferred zone, or `-far` to also have the third zone 40 ms away. Append
-    /// `-leases` for read leases, `:CLASSES` for keyspace notifications, `:CLASSES+` to subscribe to them too, and `@DIR` for other binaries
+    /// daemons. Append `x1` or `x6` for one or six. Append `-near` to have all clients in one preferred zone, or `-far`
+    /// to also have the third zone 40 ms away. Append `-leases` for read leases, `:CLASSES` for keyspace notifications,
+    /// `:CLASSES+` to subscribe to them too, and `@DIR` for another haystackd
     #[structopt(long, default_value = "valkey,auto,6x6", use_delimiter = true)]
     systems: Vec<Layout>,
-    /// Workloads to measure [default: all]
-    #[structopt(long, use_delimiter = true, possible_values = &WORKLOADS.map(|(name, _)| name))]
+    /// Workloads to measure
+    #[structopt(long, default_value = DEFAULT_WORKLOADS, use_delimiter = true, possible_values = &workloads::names())]
     workloads: Vec<String>,
     #[structopt(flatten)]
     fill: Fill,
     /// Clients in all zones together; `pipeline`, `near-get` and `far-get` always have one
     #[structopt(long, default_value = "48")]
     clients: NonZeroU16,
-    /// Numbers of blocked workers with which to measure `brpop` [default: as many as clients]
-    #[structopt(long, use_delimiter = true)]
-    workers: Vec<NonZeroU16>,
     /// Round trip between zones, in milliseconds
     #[structopt(long, default_value = "1", parse(try_from_str = milliseconds))]
     round_trip: Duration,
@@ -63,15 +52,9 @@ pub(crate) struct Options {
     /// Seconds per measurement; `bullmq` takes twice as long
     #[structopt(long, default_value = "1", parse(try_from_str = seconds))]
     duration: Duration,
-    /// Seconds for which a growing cluster runs the workloads before it is measured
-    #[structopt(long, default_value = "60", parse(try_from_str = seconds))]
-    growth: Duration,
     /// Repetitions of each measurement; the tables show medians
     #[structopt(long, default_value = "3")]
-    runs: NonZeroU16,
-    /// Directory with haystackd and haystackctl [default: that of this program]
-    #[structopt(long)]
-    binaries: Option<PathBuf>,
+    runs: NonZeroU32,
 }
 
 fn milliseconds(text: &str) -> Result<Duration, &'static str> {
@@ -80,174 +63,99 @@ fn milliseconds(text: &str) -> Result<Duration, &'static str> {
 }
 
 /// Prints the tables. Fails afterwards if any operation failed.
-#[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 pub(crate) fn run(options: &Options) -> Fallible<()> {
-    let Options { clients, round_trip, sync, .. } = *options;
-    let rows = rows(options);
-    let has_bullmq = rows.iter().any(|row| row.workload == Workload::BullMq);
+    let Options { clients, round_trip, sync, duration, runs, fill, .. } = *options;
+    let workloads = workloads::named(&options.workloads);
+    let has_bullmq = workloads.iter().any(|workload| workload.driver == Driver::BullMq);
     // The zones cannot reach a package registry.
     if has_bullmq && !hosts::is_unshared() {
         bullmq::install()?;
     }
-    let far_ports =
-        options.systems.iter().zip(0..).flat_map(|(layout, index)| layout.far_ports(index)).collect();
-    Hosts::create_zones(Delays { near: round_trip / 2, far: FAR_ROUND_TRIP / 2, far_ports }, sync)?;
-    haystack_launcher::process::raise_open_file_limit();
-    let over = &*turns::catch_signals()?;
-    let mut bench = Bench { options, bullmq: BullMq::default(), backlogs: BTreeMap::new(), errors: 0 };
-    let mut rates = Samples::new("Operations per second");
+    let layouts = || options.systems.iter().zip(0..);
+    let far_ports = layouts().flat_map(|(layout, index)| layout.far_ports(index)).collect();
+    let delays = Delays { near: round_trip / 2, far: FAR_ROUND_TRIP / 2, far_ports };
+    Hosts::create_zones(delays, sync)?;
+    let limit_mib = fill.limit_mib(workloads.iter().map(|it| it.added_bytes(duration * runs.get())).sum());
+    // Each layout with its system, and with the one for BullMQ if that differs.
+    let mut columns = Vec::new();
+    for (layout, index) in layouts() {
+        let system = layout.start(index, layout.is_valkey() || !options.in_memory, fill, limit_mib)?;
+        // BullMQ cannot send WAIT, so it gets a Valkey without persistence.
+        let unsynced =
+            (has_bullmq && layout.is_valkey()).then(|| layout.start(index, false, fill, limit_mib));
+        columns.push((layout, system, unsynced.transpose()?));
+    }
+
+    let mut bullmq = BullMq::default();
+    let mut errors = 0;
+    let mut rates = Samples::comparing("Operations per second", Ratios::InColumn);
     let mut costs = Samples::new("Servers' processor time per job");
     let mut latencies = Samples::new("Latency of one client");
     let mut medians = Samples::new("Median latency");
-    let limit_mib = options.fill.limit_mib(added_bytes(options, &rows));
-    let mut systems = Vec::new();
-    for (layout, index) in options.systems.iter().zip(0..) {
-        let mut system = System::start(layout, index, options, limit_mib)?;
-        system.fill(has_bullmq, over)?;
-        if layout.grows {
-            system.grow()?;
-            let end = Instant::now() + options.growth;
-            let mut errors = 0;
-            for row in rows.iter().cycle().take_while(|_| Instant::now() < end) {
-                turns::check(over)?;
-                errors += bench.measure(&system, row, 0).errors;
+    for workload in workloads {
+        let workers = workload.worker.map(|_| format!(", {clients} workers"));
+        let row = workload.name.clone() + &workers.unwrap_or_default();
+        let mut backlogs = vec![0; columns.len()];
+        runner::compare(runs, columns.iter().enumerate(), |run, (index, (layout, system, unsynced))| {
+            let name = &layout.name;
+            let system = unsynced.as_ref().filter(|_| workload.driver == Driver::BullMq).unwrap_or(system);
+            let measured =
+                measure(options, (layout, &**system), workload, run, &mut backlogs[index], &mut bullmq);
+            // A measurement that cannot be completed counts as one error.
+            let outcome = measured.inspect_err(|error| eprintln!("{error}"));
+            let outcome = outcome.unwrap_or(Outcome { errors: 1, ..Outcome::default() });
+            eprintln!("{name}: {row}: {:.0}/s, {} errors", outcome.rate, outcome.errors);
+            errors += outcome.errors;
+            rates.compare(&row, name, Unit::Whole, outcome.rate);
+            rates.add(&row, format!("{name}: errors"), Unit::Total, outcome.errors as f64);
+            if workload.clients != Clients::All {
+                latencies.add(&row, name, Unit::Micros, 1e6 / outcome.rate);
             }
-            println!("{}: {errors} errors while growing", layout.name);
-        }
-        systems.push(system);
-    }
-    for row in &rows {
-        for run in 0..options.runs.get() {
-            let mut baseline = None;
-            for system in &systems {
-                turns::check(over)?;
-                let name = &system.layout.name;
-                let outcome = bench.measure(system, row, run);
-                rates.add(&row.title, name, Unit::Number, outcome.rate.round());
-                match baseline {
-                    Some(baseline) => {
-                        rates.add(&row.title, format!("{name}: ratio"), Unit::Ratio, outcome.rate / baseline)
-                    }
-                    None => baseline = Some(outcome.rate),
-                }
-                rates.add(&row.title, format!("{name}: errors"), Unit::Total, outcome.errors as f64);
-                if row.has_one_client() {
-                    latencies.add(&row.title, name, Unit::Micros, 1e6 / outcome.rate);
-                }
-                if system.layout.sites.is_some() {
-                    medians.add(&row.title, name, Unit::Micros, outcome.median.as_secs_f64() * 1e6);
-                }
-                if row.workers > 0 {
-                    costs.add(&row.title, name, Unit::Micros, outcome.cost.as_secs_f64() * 1e6);
-                }
+            if layout.sites.is_some() {
+                medians.add(&row, name, Unit::Micros, outcome.median.as_secs_f64() * 1e6);
             }
-        }
+            if workload.worker.is_some() {
+                costs.add(&row, name, Unit::Micros, outcome.cost.as_secs_f64() * 1e6);
+            }
+            Ok(())
+        })?;
     }
     println!(
         "{}; {clients} clients, round trip {round_trip:?}, sync {sync:?}; filled with {} keys\n{rates}{latencies}{medians}{costs}",
         machine(),
-        options.fill.records().keys
+        fill.records().keys
     );
-    for system in &systems {
-        println!("{}: {}", system.layout.name, system.describe()?);
+    for (layout, system, _) in &columns {
+        println!("{}: {}", layout.name, layout.describe(&**system)?);
     }
-    if bench.errors > 0 { Err(format!("{} errors; see above", bench.errors).into()) } else { Ok(()) }
+    Outcome { errors, ..Outcome::default() }.without_errors().map(drop)
 }
 
-struct Row {
-    title: String,
-    workload: Workload,
-    /// The number of connections that wait for jobs.
-    workers: u16,
-}
-
-impl Row {
-    const fn has_one_client(&self) -> bool {
-        matches!(self.workload, Workload::Pipeline | Workload::NearGet | Workload::FarGet)
+/// Measures one cell once. The first client's zone changes with the run.
+fn measure(
+    options: &Options,
+    (layout, system): (&Layout, &dyn System),
+    workload: &Workload,
+    run: u32,
+    backlog: &mut u64,
+    bullmq: &mut BullMq,
+) -> Fallible<Outcome> {
+    let mut measure_from = |zone: usize| {
+        let places =
+            if layout.sites.is_some() { vec![0] } else { Vec::from_iter(zone..zone + usize::from(HOSTS)) };
+        let clients = options.clients.get();
+        let load = Load { system, workload, clients, places, awaits_replica: layout.is_valkey() };
+        load.with_backlog(backlog, |backlog| match workload.driver {
+            Driver::BullMq => bullmq.run(&load, backlog, options.duration),
+            _ => load.run(Length::Time(options.duration)),
+        })
+    };
+    if matches!(workload.clients, Clients::All | Clients::One) {
+        return measure_from(run as usize);
     }
-}
-
-fn rows(options: &Options) -> Vec<Row> {
-    let counts = if options.workers.is_empty() { &[options.clients][..] } else { &options.workers };
-    let mut rows = Vec::new();
-    for (name, workload) in select(&WORKLOADS.map(|named| (named.0, named)), &options.workloads) {
-        if workload == Workload::Brpop {
-            rows.extend(counts.iter().map(|count| Row {
-                title: format!("{name}, {count} workers"),
-                workload,
-                workers: count.get(),
-            }));
-        } else {
-            rows.push(Row { title: name.to_owned(), workload, workers: 0 });
-        }
-    }
-    rows
-}
-
-/// An estimate of the bytes that the rows add to a store.
-fn added_bytes(options: &Options, rows: &[Row]) -> u64 {
-    let adding = rows.iter().filter(|row| row.workload.adds_data()).count() as u32;
-    let mut time = options.duration * adding * options.runs.get().into();
-    if options.systems.iter().any(|layout| layout.grows) {
-        time += options.growth;
-    }
-    (time.as_secs_f64() * ADDED_BYTES_PER_S) as u64
-}
-
-struct Bench<'a> {
-    options: &'a Options,
-    bullmq: BullMq,
-    /// The backlog that should last for one measurement, by system and workload.
-    backlogs: BTreeMap<(String, Workload), u64>,
-    errors: u64,
-}
-
-impl Bench<'_> {
-    /// A measurement that cannot be completed counts as one error.
-    fn measure(&mut self, system: &System<'_>, row: &Row, run: u16) -> Outcome {
-        let mut outcome = Outcome::default();
-        if let Err(error) = self.try_measure(system, row, run, &mut outcome) {
-            outcome.rate = 0.0;
-            outcome.fail(error);
-        }
-        eprintln!("{}: {}: {:.0}/s, {} errors", system.layout.name, row.title, outcome.rate, outcome.errors);
-        self.errors += outcome.errors;
-        outcome
-    }
-
-    /// Repeats the measurement with a larger backlog until some of it is left, since empty pops are cheap.
-    fn try_measure(
-        &mut self,
-        system: &System<'_>,
-        row: &Row,
-        run: u16,
-        outcome: &mut Outcome,
-    ) -> Fallible<()> {
-        let &Row { workload, workers, .. } = row;
-        let duration = self.options.duration;
-        let clients = if row.has_one_client() { 1 } else { self.options.clients.get() };
-        let load = Load { system, workload, clients, workers, first_zone: run, duration };
-        if matches!(workload, Workload::NearGet | Workload::FarGet) {
-            workload.prepare(|zone| system.connect(zone, workload), clients, 0)?;
-            let rate = |first_zone| Load { first_zone, ..load }.run(outcome).map(|()| outcome.rate);
-            let rates = (0..HOSTS).map(rate).collect::<Fallible<Vec<f64>>>()?;
-            let choose = if workload == Workload::NearGet { f64::max } else { f64::min };
-            outcome.rate = rates.into_iter().reduce(choose).unwrap_or_default();
-            return Ok(());
-        }
-        let least = BACKLOG_MIN * u64::from(clients);
-        let backlog = self.backlogs.entry((system.layout.name.clone(), workload)).or_insert(least);
-        loop {
-            workload.prepare(|zone| system.connect(zone, workload), clients, *backlog)?;
-            if workload == Workload::BullMq {
-                self.bullmq.run(&load, *backlog, outcome)?;
-            } else {
-                load.run(outcome)?;
-            }
-            match workload.backlog(&mut system.connect(0, workload)?)? {
-                Some(0) => *backlog *= 3,
-                _ => return Ok(()),
-            }
-        }
-    }
+    let mut outcomes = (0..HOSTS.into()).map(measure_from).collect::<Fallible<Vec<_>>>()?;
+    let errors = outcomes.iter().map(|outcome| outcome.errors).sum();
+    outcomes.sort_by(|a, b| b.rate.total_cmp(&a.rate));
+    let chosen = if workload.clients == Clients::Nearest { 0 } else { outcomes.len() - 1 };
+    Ok(Outcome { errors, ..outcomes.swap_remove(chosen) })
 }

@@ -3,20 +3,20 @@
 //! Valkey's clock for `allkeys-lru` counts seconds, so it favors slow traces. An exact LRU list shows its best case.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use haystack_wire::rng::Rng;
 use redis::{Connection, InfoDict};
 
-use super::{Options, Outcome, PATIENCE, connect};
-use crate::daemons::Daemons;
+use super::Options;
 use crate::hosts::HOSTS;
-use crate::others::Other;
-use crate::process::until;
+use crate::process::{POLL_INTERVAL, wait_for};
 use crate::samples::{Samples, Unit};
-use crate::turns;
+use crate::system::{Daemons, MEMORY, Setup, System, Valkey};
 use crate::variants::{Partitions, Variant};
+use crate::{Fallible, interrupt};
 
+const PATIENCE: Duration = Duration::from_secs(60);
 const LIMIT_MIB: u64 = 2;
 const VALUE: [u8; 100] = [b'x'; 100];
 const PIPELINE: u64 = 100;
@@ -29,7 +29,7 @@ const REQUESTS: u64 = 20;
 type Trace = fn(u64, u64, u64) -> u64;
 
 /// One of the [`STEPS`] of some maintenance, given its number. Requests pause during it.
-type Maintenance = fn(&mut Daemons, usize) -> Outcome<()>;
+type Maintenance = fn(&mut Daemons, usize) -> Fallible<()>;
 
 const STEPS: u64 = HOSTS as u64;
 
@@ -70,18 +70,19 @@ const CASES: [Case; 6] = [
     Case { name: "The same through a drain", maintenance: Some(drain), ..NEIGHBORS },
 ];
 
-fn restart(daemons: &mut Daemons, step: usize) -> Outcome<()> {
+fn restart(daemons: &mut Daemons, step: usize) -> Fallible<()> {
     daemons.stop_and_start(step);
-    until(PATIENCE, || daemons.status(step).is_ok()).then_some(()).ok_or("a daemon has not restarted")?;
-    Ok(daemons.ctl(&["--timeout", "60", "wait", "--ready"]).map(drop)?)
+    wait_for("a daemon to restart", PATIENCE, POLL_INTERVAL, || Ok(daemons.serves_redis()))?;
+    daemons.ctl(&["--timeout", "60", "wait", "--ready"]).map(drop)
 }
 
 /// A new node takes over from an old one, so that the capacity stays.
-fn drain(daemons: &mut Daemons, step: usize) -> Outcome<()> {
+fn drain(daemons: &mut Daemons, step: usize) -> Fallible<()> {
     if step == 1 {
         daemons.join();
-        let has_joined = until(PATIENCE, || daemons.ctl(&["drain", "n3", "--plan"]).is_ok());
-        has_joined.then_some(()).ok_or("the new daemon has not joined")?;
+        wait_for("a daemon to join", PATIENCE, POLL_INTERVAL, || {
+            Ok(daemons.ctl(&["drain", "n3", "--plan"]).is_ok())
+        })?;
         daemons.ctl(&["--timeout", "120", "drain", "n3", "--wait"])?;
     }
     Ok(())
@@ -95,43 +96,42 @@ fn name(key: u64) -> String {
 struct Cache(Vec<Connection>);
 
 impl Cache {
-    fn open(port: u16, databases: &[u8]) -> Outcome<Self> {
-        until(PATIENCE, || connect(port).is_ok());
+    fn open(system: &dyn System, databases: &[u8]) -> Fallible<Self> {
         let open = |database: &u8| {
-            let mut connection = connect(port)?;
+            let mut connection = system.connect(0)?;
             redis::cmd("SELECT").arg(database).exec(&mut connection)?;
             Ok(connection)
         };
-        databases.iter().map(open).collect::<Outcome<_>>().map(Self)
+        databases.iter().map(open).collect::<Fallible<_>>().map(Self)
     }
 
     /// Writes keys that no trace uses.
-    fn fill(&mut self, count: u64) -> Outcome<()> {
+    fn fill(&mut self, count: u64) -> Fallible<()> {
         let batch = |first| {
             write(&mut self.0[0], (first..count.min(first + PIPELINE)).map(|key| key + 900_000_000_000))
         };
         (0..count).step_by(PIPELINE as usize).try_for_each(batch)
     }
 
-    fn count_keys(&mut self) -> Outcome<u64> {
+    fn count_keys(&mut self) -> Fallible<u64> {
         self.0.iter_mut().map(|connection| Ok(redis::cmd("DBSIZE").query::<u64>(connection)?)).sum()
     }
 
     /// Returns the misses.
-    fn request(&mut self, keys: &[u64]) -> Outcome<usize> {
+    fn request(&mut self, keys: &[u64]) -> Fallible<usize> {
         let (first, second): (Vec<u64>, Vec<u64>) = keys.iter().partition(|key| **key < NEIGHBOR);
         self.0.iter_mut().zip([first, second]).map(|(connection, keys)| request(connection, &keys)).sum()
     }
 }
 
-fn write(connection: &mut Connection, keys: impl Iterator<Item = u64>) -> Outcome<()> {
+fn write(connection: &mut Connection, keys: impl Iterator<Item = u64>) -> Fallible<()> {
     let mut sets = redis::pipe();
     keys.for_each(|key| _ = sets.set(name(key), &VALUE[..]));
     if sets.is_empty() { Ok(()) } else { Ok(sets.exec(connection)?) }
 }
 
 /// Returns the misses. A key that repeats within the batch misses once.
-fn request(connection: &mut Connection, keys: &[u64]) -> Outcome<usize> {
+fn request(connection: &mut Connection, keys: &[u64]) -> Fallible<usize> {
     let mut gets = redis::pipe();
     keys.iter().for_each(|key| _ = gets.get(name(*key)));
     let found: Vec<Option<Vec<u8>>> = gets.query(connection)?;
@@ -161,19 +161,14 @@ impl ExactLru {
     }
 }
 
-pub(super) fn measure(
-    options: &Options,
-    variant: Variant,
-    table: &mut Samples,
-    over: &AtomicBool,
-) -> Outcome<()> {
+pub(super) fn measure(options: &Options, variant: Variant, table: &mut Samples) -> Fallible<()> {
     for Case { name: row, trace, has_neighbor, maintenance } in CASES {
         let (databases, partitions): (&[u8], _) =
             if has_neighbor { (&[1, 2], Partitions::Count(4)) } else { (&[0], variant.partitions) };
-        let mut daemons = options.start(Variant { partitions, ..variant }, LIMIT_MIB, databases, over)?;
-        let other = Other::Redis.start(options.port)?.ok_or("redis-server is not installed")?;
-        let mut ours = Cache::open(options.port + 1, databases)?;
-        let mut theirs = Cache::open(options.port, databases)?;
+        let mut daemons = options.start(Variant { partitions, ..variant }, LIMIT_MIB, databases)?;
+        let valkey = Valkey::start(false, Setup::single(MEMORY, options.port))?;
+        let mut ours = Cache::open(&daemons, databases)?;
+        let mut theirs = Cache::open(&valkey, databases)?;
         ours.fill((LIMIT_MIB << 20) / VALUE.len() as u64)?;
         let capacity = ours.count_keys()?;
         theirs.fill(capacity)?;
@@ -191,13 +186,13 @@ pub(super) fn measure(
         let mut misses = [0; 3];
         let mut steps = (0..STEPS).peekable();
         for first in (0..REQUESTS * capacity).step_by(PIPELINE as usize) {
-            turns::check(over)?;
+            interrupt::check()?;
             if let Some(maintenance) = maintenance
                 && let Some(step) =
                     steps.next_if(|step| first >= (WARM_UP + step * (REQUESTS - WARM_UP) / STEPS) * capacity)
             {
                 maintenance(&mut daemons, step as usize)?;
-                ours = Cache::open(options.port + 1, databases)?;
+                ours = Cache::open(&daemons, databases)?;
             }
             // Ranks that are uniform on a logarithmic scale have the weights of Zipf's law.
             let mut rank = || ((KEYS * capacity) as f64).powf(rng.u64() as f64 / u64::MAX as f64) as u64;
@@ -211,7 +206,7 @@ pub(super) fn measure(
         }
         let counts = [ours.count_keys()?, theirs.count_keys()?, capacity];
         for ((column, misses), keys) in
-            ["haystack", &other.version, "exact LRU"].into_iter().zip(misses).zip(counts)
+            ["haystack", &valkey.name(), "exact LRU"].into_iter().zip(misses).zip(counts)
         {
             let percent = 100.0 * misses as f64 / ((REQUESTS - WARM_UP) * capacity) as f64;
             table.add(format!("{row}: misses, %"), column, Unit::Number, percent);

@@ -1,27 +1,22 @@
-//! Three durable daemons with the settings of `haystackctl init`, whose data fills 60 % of their memory limit.
+//! The maintenance of three durable daemons.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use haystack_client::{GroupId, GroupStatus, LogIndex};
-use tempfile::TempDir;
 
-use super::system::System;
-use super::{Bench, Fallible};
-use crate::daemons::{Daemons, counter, partitions};
-use crate::fill::{Records, Writer};
-use crate::hosts::{HOSTS, Hosts};
-use crate::pipelines;
-use crate::process::{lifetime_processor_time, now};
-use crate::variants::{Partitions, Variant};
+use super::Options;
+use super::maintenance::Maintenance;
+use crate::Fallible;
+use crate::client::{self, Encoder};
+use crate::fill::{Records, expiring_set};
+use crate::process::now;
+use crate::system::{Daemons, System as _, counter, partitions};
 
-const VARIANT: Variant = Variant { partitions: Partitions::Auto, durable: true, binaries: None };
-const FULL_PERCENT: u64 = 60;
-/// The least memory limit, which leaves a small store room for the data of the parts.
-const LIMIT_MIN_MIB: u64 = 256;
 const CONNECTIONS: usize = 8;
-/// The size of the values that fill the log cheaply, and the number that is written between two looks at the metrics.
-const LONG_VALUE: usize = 100_000;
+/// A write that fills the log cheaply, and the number of those between two looks at the metrics.
+const LONG_WRITE: &str = "SET long:<random:0..8> <noise:100000>";
 const LONG_WRITES: usize = 80;
 /// The depth of the pipelines of small writes, and their number between two looks at the metrics.
 const DEPTH: usize = 500;
@@ -29,138 +24,83 @@ const SMALL_PIPELINES: usize = 16;
 /// The time without a checkpoint after which the last one counts as ended. Partitions and nodes write theirs in turn.
 const QUIET: Duration = Duration::from_millis(300);
 
-pub(super) struct Cluster<'a> {
-    bench: Bench<'a>,
-    records: Records,
-    pub(super) daemons: Daemons,
-    victim: usize,
-    backups: TempDir,
+fn ctl(daemons: &Daemons, options: &Options, args: &[&str]) -> Fallible<()> {
+    let timeout = format!("--timeout={}ms", options.timeout.as_millis());
+    daemons.ctl(&[args, &[&timeout]].concat()).map(drop)
 }
 
-impl<'a> Cluster<'a> {
-    pub(super) fn start(bench: Bench<'a>, records: Records) -> Fallible<Self> {
-        let daemons = bootstrap(bench, records)?;
-        let backups = tempfile::Builder::new().prefix("haystack-bench-").tempdir_in(&bench.options.dir)?;
-        let mut cluster = Self { bench, records, daemons, victim: 0, backups };
-        cluster.fill()?;
-        eprintln!("keys and bytes of each partition: {:?}", cluster.daemons.partition_sizes()?);
-        Ok(cluster)
-    }
-
-    fn backup_file(&self) -> String {
-        self.backups.path().join("backup").display().to_string()
-    }
-
-    fn ctl(&self, args: &[&str]) -> Fallible<()> {
-        let timeout = format!("--timeout={}ms", self.bench.options.timeout.as_millis());
-        Ok(self.daemons.ctl(&[args, &[&timeout]].concat()).map(drop)?)
-    }
-
-    /// Waits until every Redis port serves reads.
-    fn await_ports(&self) -> Fallible<()> {
-        let read = |daemon| {
-            let server = Hosts::Loopback.addr(0, self.bench.options.port + daemon);
-            redis::cmd("EXISTS").arg("ready").exec(&mut pipelines::connect(server)?)
+/// Kills the victim and starts it again. Returns once it has applied all that was decided before.
+fn revive(daemons: &mut Daemons, options: &Options, victim: usize, loses_disk: bool) -> Fallible<()> {
+    let highest = |group: &GroupStatus| {
+        let reports = group.replicas.iter().filter_map(|replica| replica.report);
+        Some((group.group, reports.map(|report| report.decided).max()?))
+    };
+    let decided: Option<BTreeMap<_, _>> = partitions(&daemons.status(victim)?).map(highest).collect();
+    let decided = decided.ok_or("a partition has no replica that answers")?;
+    daemons.kill_and_start(victim, loses_disk);
+    options.wait("the node to catch up", || {
+        daemons.check()?;
+        let Ok(status) = daemons.status(victim) else { return Ok(false) };
+        let has_applied = |(id, index): (&GroupId, &LogIndex)| {
+            let replicas = partitions(&status).filter(|group| group.group == *id).flat_map(|it| &it.replicas);
+            let mut own = replicas.filter(|replica| replica.node == status.node);
+            own.any(|replica| replica.report.is_some_and(|report| report.applied >= *index))
         };
-        self.bench.wait("the Redis ports", || Ok((0..HOSTS).try_for_each(read).is_ok()))
-    }
-
-    /// Kills the victim and starts it again. Returns once it has applied all that was decided before.
-    fn revive(&mut self, decided: &BTreeMap<GroupId, LogIndex>, loses_disk: bool) -> Fallible<()> {
-        self.daemons.restart(self.victim, loses_disk);
-        self.bench.wait("the node to catch up", || {
-            self.daemons.check()?;
-            let Ok(status) = self.daemons.status(self.victim) else { return Ok(false) };
-            let has_applied = |(id, index): (&GroupId, &LogIndex)| {
-                let replicas =
-                    partitions(&status).filter(|group| group.group == *id).flat_map(|it| &it.replicas);
-                let mut own = replicas.filter(|replica| replica.node == status.node);
-                own.any(|replica| replica.report.is_some_and(|report| report.applied >= *index))
-            };
-            Ok(decided.iter().all(has_applied))
-        })
-    }
-
-    /// Each partition's decided index.
-    fn decided(&self) -> Fallible<BTreeMap<GroupId, LogIndex>> {
-        let highest = |group: &GroupStatus| {
-            let reports = group.replicas.iter().filter_map(|replica| replica.report);
-            Some((group.group, reports.map(|report| report.decided).max()?))
-        };
-        let all: Option<_> = partitions(&self.daemons.status(self.victim)?).map(highest).collect();
-        Ok(all.ok_or("a partition has no replica that answers")?)
-    }
-
-    /// Overwrites records until the victim is far into a checkpoint, and returns the bytes of its log.
-    fn lengthen_log(&mut self) -> Fallible<u64> {
-        const WRITTEN: &str = "storage.checkpoint_written_bytes";
-        let server = Hosts::Loopback.addr(0, self.ports()?[0]);
-        let mut writer = Writer::new(self.records.value);
-        // The values are random, so a checkpoint is larger than they are.
-        let mut wanted = self.records.keys * self.records.value as u64;
-        let mut before = counter(&[self.daemons.status(self.victim)?], WRITTEN);
-        let mut log = 0;
-        self.bench.repeat("a checkpoint", || {
-            pipelines::send(server, CONNECTIONS, 0..SMALL_PIPELINES, |_, pipeline| {
-                for _ in 0..DEPTH {
-                    let number = writer.rng.below(self.records.keys);
-                    writer.set_expiring(number, pipeline);
-                }
-            })?;
-            let status = [self.daemons.status(self.victim)?];
-            let written = counter(&status, WRITTEN) - before;
-            let is_running = counter(&status, "storage.checkpointing") > 0;
-            log = counter(&status, "storage.wal_bytes");
-            if written >= wanted && !is_running {
-                // The checkpoint has ended between two looks, so stop earlier in the next one.
-                before += written;
-                wanted /= 2;
-                return Ok(false);
-            }
-            Ok(written >= wanted)
-        })?;
-        Ok(log)
-    }
+        Ok(decided.iter().all(has_applied))
+    })
 }
 
-fn bootstrap(bench: Bench<'_>, records: Records) -> Fallible<Daemons> {
-    let limit = ((records.bytes() * 100 / FULL_PERCENT) >> 20).max(LIMIT_MIN_MIB);
-    let settings = format!("memory_limit = '{limit}MiB'\n");
-    Ok(Daemons::with_redis_ports(VARIANT, &bench.options.dir, &settings, bench.options.port, bench.over)?)
+/// Overwrites records until the victim is far into a checkpoint, and returns the bytes of its log.
+fn lengthen_log(daemons: &Daemons, options: &Options, victim: usize) -> Fallible<u64> {
+    const WRITTEN: &str = "storage.checkpoint_written_bytes";
+    let Records { keys, value } = options.records();
+    let server = daemons.fastest()?;
+    let set = expiring_set(&format!("<record:0..{keys}>"), value);
+    let mut encoder = Encoder::new();
+    // The values are random, so a checkpoint is larger than they are.
+    let mut wanted = keys * value as u64;
+    let mut before = counter(&[daemons.status(victim)?], WRITTEN);
+    let mut log = 0;
+    options.repeat("a checkpoint", || {
+        client::send_all(
+            &[server],
+            CONNECTIONS,
+            (0..SMALL_PIPELINES).map(|_| encoder.pipeline(&set, DEPTH)),
+        )?;
+        let status = [daemons.status(victim)?];
+        let written = counter(&status, WRITTEN) - before;
+        let is_running = counter(&status, "storage.checkpointing") > 0;
+        log = counter(&status, "storage.wal_bytes");
+        if written >= wanted && !is_running {
+            // The checkpoint has ended between two looks, so stop earlier in the next one.
+            before += written;
+            wanted /= 2;
+            return Ok(false);
+        }
+        Ok(written >= wanted)
+    })?;
+    Ok(log)
 }
 
-impl System for Cluster<'_> {
-    fn name(&self) -> String {
-        VARIANT.to_string()
-    }
-
-    /// The victim is the daemon that leads the fewest partitions.
-    fn ports(&mut self) -> Fallible<Vec<u16>> {
-        let ranked = self.daemons.by_leadership()?;
-        self.victim = ranked[usize::from(HOSTS) - 1];
-        Ok(ranked.into_iter().map(|daemon| self.bench.options.port + daemon as u16).collect())
-    }
-
-    fn fill(&mut self) -> Fallible<()> {
-        Ok(self.daemons.store(self.records, self.bench.over)?)
-    }
-
-    fn begin_checkpoint(&mut self) -> Fallible<()> {
-        let server = Hosts::Loopback.addr(0, self.ports()?[0]);
-        let mut writer = Writer::new(LONG_VALUE);
-        let mut observe = self.daemons.observer()?;
-        self.bench.repeat("a checkpoint", || {
-            pipelines::send(server, CONNECTIONS, 0..LONG_WRITES, |number, pipeline| {
-                writer.write(&[b"SET", format!("long:{}", number % CONNECTIONS).as_bytes()], pipeline);
-            })?;
+impl Maintenance for Daemons {
+    fn begin_checkpoint(&mut self, options: &Options) -> Fallible<()> {
+        let server = self.fastest()?;
+        let mut encoder = Encoder::new();
+        let mut observe = self.observer()?;
+        options.repeat("a checkpoint", || {
+            client::send_all(
+                &[server],
+                CONNECTIONS,
+                (0..LONG_WRITES).map(|_| encoder.pipeline(LONG_WRITE, 1)),
+            )?;
             Ok(counter(&observe()?, "storage.checkpointing") > 0)
         })
     }
 
-    fn await_checkpoints(&mut self) -> Fallible<()> {
-        let mut observe = self.daemons.observer()?;
+    fn await_checkpoints(&mut self, options: &Options) -> Fallible<()> {
+        let mut observe = self.observer()?;
         let mut last_seen = now();
-        self.bench.wait("the end of a checkpoint", || {
+        options.wait("the end of a checkpoint", || {
             if counter(&observe()?, "storage.checkpointing") > 0 {
                 last_seen = now();
             }
@@ -168,40 +108,38 @@ impl System for Cluster<'_> {
         })
     }
 
-    fn replace(&mut self) -> Fallible<()> {
-        self.revive(&self.decided()?, true)
+    fn replace(&mut self, options: &Options, victim: usize) -> Fallible<()> {
+        revive(self, options, victim, true)
     }
 
-    fn prepare_restart(&mut self, wants_longest_log: bool) -> Fallible<Option<u64>> {
-        wants_longest_log.then(|| self.lengthen_log()).transpose()
+    fn prepare_restart(
+        &mut self,
+        options: &Options,
+        victim: usize,
+        wants_longest_log: bool,
+    ) -> Fallible<Option<u64>> {
+        wants_longest_log.then(|| lengthen_log(self, options, victim)).transpose()
     }
 
-    fn restart(&mut self) -> Fallible<Duration> {
-        self.revive(&self.decided()?, false)?;
-        Ok(lifetime_processor_time(self.daemons.pids()[self.victim])?)
+    fn restart(&mut self, options: &Options, victim: usize) -> Fallible<()> {
+        revive(self, options, victim, false)
     }
 
-    fn await_redundancy(&mut self) -> Fallible<()> {
-        self.ctl(&["rolling-check", "--wait"])?;
-        self.await_ports()
+    fn await_redundancy(&mut self, options: &Options) -> Fallible<()> {
+        ctl(self, options, &["rolling-check", "--wait"])?;
+        options.wait("the Redis ports", || Ok(self.serves_redis()))
     }
 
-    fn backup(&mut self) -> Fallible<()> {
-        self.ctl(&["backup", "--force", &self.backup_file()])
+    fn backup(&mut self, options: &Options, file: &Path) -> Fallible<()> {
+        ctl(self, options, &["backup", &file.to_string_lossy()])
     }
 
-    fn prepare_restore(&mut self) -> Fallible<()> {
-        if !std::fs::exists(self.backup_file())? {
-            self.backup()?;
-        }
-        // The new cluster needs the ports and the memory of the old one.
-        self.daemons.kill();
-        self.daemons = bootstrap(self.bench, self.records)?;
-        Ok(self.daemons.await_rest(self.bench.over)?)
+    fn discard(&mut self) -> Fallible<()> {
+        self.start_anew()
     }
 
-    fn restore(&mut self) -> Fallible<()> {
-        self.ctl(&["restore", &self.backup_file()])?;
-        self.await_ports()
+    fn restore(&mut self, options: &Options, file: &Path) -> Fallible<()> {
+        ctl(self, options, &["restore", &file.to_string_lossy()])?;
+        options.wait("the Redis ports", || Ok(self.serves_redis()))
     }
 }

@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use haystack_client::{NodeId, Status};
 
-use super::cluster::Cluster;
-use super::probe::Probe;
-use super::system::System as _;
-use super::{Bench, Fallible};
-use crate::daemons::{Daemons, partitions};
+use super::Options;
+use super::probe::{Probe, ranked_ports};
+use crate::Fallible;
 use crate::fill::Records;
 use crate::hosts::HOSTS;
 use crate::process::{memory, now, pause};
 use crate::samples::{Samples, Unit};
+use crate::system::{Daemons, System as _, partitions};
 
 const NODES: u16 = 5;
 /// Long values fill a store quickly.
@@ -24,17 +23,16 @@ const QUIET: Duration = Duration::from_secs(25);
 /// The shortest observation. The coordinator splits for balance only once the membership has been stable for a minute.
 const OBSERVATION_MIN: Duration = Duration::from_secs(90);
 
-pub(super) fn measure(bench: Bench<'_>, table: &mut Samples) -> Fallible<()> {
-    let records = Records::of_size(u64::from(bench.options.grow_size.get()) << 20, VALUE);
-    let mut cluster = Cluster::start(bench, records)?;
-    let name = cluster.name();
+pub(super) fn measure(options: &Options, table: &mut Samples) -> Fallible<()> {
+    let records = Records::of_size(u64::from(options.grow_size.get()) << 20, VALUE);
+    let daemons = &mut options.start_cluster(records)?;
+    let name = daemons.name();
     let mut add = |row: &str, unit, value| table.add_and_print(row, &name, unit, value);
-    let ports = cluster.ports()?;
-    let daemons = &mut cluster.daemons;
+    let (ports, _) = ranked_ports(daemons)?;
     add("Partitions before", Unit::Number, daemons.partition_sizes()?.len() as f64);
     add("Resident memory of the largest daemon before", Unit::Megabytes, daemons.resident()?);
-    let probe = Probe { ports: &ports, records, rate: bench.options.rate.get() };
-    let (result, load) = probe.during("Growth", || grow(bench, daemons, &mut add));
+    let probe = Probe { ports: &ports, records, rate: options.rate.get() };
+    let (result, load) = probe.during("Growth", || grow(options, daemons, &mut add));
     add("Failed requests", Unit::Total, load.failed as f64);
     for (row, quantile) in [("p99", 0.99), ("p99.9", 0.999), ("Longest wait", 1.0)] {
         add(row, Unit::Micros, load.percentile(quantile));
@@ -49,16 +47,16 @@ pub(super) fn measure(bench: Bench<'_>, table: &mut Samples) -> Fallible<()> {
     add("Data on the fullest of them", Unit::Megabytes, megabytes(held.values().max()));
     add("Data on the emptiest of them", Unit::Megabytes, megabytes(held.values().min()));
     result?;
-    Ok(daemons.expect_records(records.keys)?)
+    daemons.expect_records(records.keys)
 }
 
-fn grow(bench: Bench<'_>, daemons: &mut Daemons, add: &mut impl FnMut(&str, Unit, f64)) -> Fallible<()> {
+fn grow(options: &Options, daemons: &mut Daemons, add: &mut impl FnMut(&str, Unit, f64)) -> Fallible<()> {
     let start = now();
     (HOSTS..NODES).for_each(|_| daemons.join());
     let mut layout = Vec::new();
     let mut changed = start;
     let mut has_spread = false;
-    let result = bench.repeat("the cluster to settle", || {
+    let result = options.repeat("the cluster to settle", || {
         pause(LOOK_PERIOD);
         daemons.check()?;
         let Ok(status) = daemons.status(0) else { return Ok(false) };

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use redis::cmd;
 
-use super::probe::Probe;
-use super::system::System;
-use super::{Bench, Fallible};
-use crate::hosts::Hosts;
-use crate::pipelines::connect;
-use crate::process::now;
+use super::Options;
+use super::maintenance::Maintenance;
+use super::probe::{Probe, ranked_ports};
+use crate::process::{lifetime_processor_time, now, temp_dir_in};
 use crate::samples::{Samples, Unit};
+use crate::{Fallible, client};
 
 /// The number of SETs with whose median a flush is compared.
 const SETS: usize = 201;
 
-pub(super) type Part = fn(Bench<'_>, &mut dyn System, &mut Samples) -> Fallible<()>;
+/// A part begins when no checkpoint runs.
+pub(super) type Part = fn(&Options, &mut dyn Maintenance, &mut Samples) -> Fallible<()>;
 
 /// Every part, with its name on the command line. Those that discard data are last.
 pub(super) const PARTS: [(&str, Part); 8] = [
@@ -31,14 +31,14 @@ pub(super) const PARTS: [(&str, Part); 8] = [
 
 /// Records how long `work` takes, and how a load on `ports` fares meanwhile.
 fn observe(
-    bench: Bench<'_>,
-    system: &mut dyn System,
+    options: &Options,
+    system: &mut dyn Maintenance,
     table: &mut Samples,
     (row, ports): (&str, &[u16]),
-    work: impl FnOnce(&mut dyn System) -> Fallible<()>,
+    work: impl FnOnce(&mut dyn Maintenance) -> Fallible<()>,
 ) -> Fallible<()> {
     let name = system.name();
-    let probe = Probe { ports, records: bench.records(), rate: bench.options.rate.get() };
+    let probe = Probe { ports, records: options.records(), rate: options.rate.get() };
     let (took, load) = probe.during(row, || {
         let start = now();
         work(system).map(|()| start.elapsed())
@@ -58,52 +58,49 @@ fn observe(
 }
 
 /// Fails unless the store holds as many keys as were written.
-fn expect_records(bench: Bench<'_>, system: &mut dyn System) -> Fallible<()> {
-    let found: u64 = cmd("DBSIZE").query(&mut connect(Hosts::Loopback.addr(0, system.ports()?[0]))?)?;
-    let keys = bench.records().keys;
+fn expect_records(options: &Options, system: &mut dyn Maintenance) -> Fallible<()> {
+    let found: u64 = cmd("DBSIZE").query(&mut client::connect(system.fastest()?)?)?;
+    let keys = options.records().keys;
     if found < keys { Err(format!("the store holds only {found} of {keys} keys").into()) } else { Ok(()) }
 }
 
-fn rest(bench: Bench<'_>, system: &mut dyn System, table: &mut Samples) -> Fallible<()> {
-    system.await_checkpoints()?;
-    let ports = system.ports()?;
+fn rest(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
+    let (ports, _) = ranked_ports(system)?;
     let start = now();
-    observe(bench, system, table, ("At rest", &ports), |_| {
-        bench.wait("the end of --duration", || Ok(start.elapsed() >= bench.options.duration))
+    observe(options, system, table, ("At rest", &ports), |_| {
+        options.wait("the end of --duration", || Ok(start.elapsed() >= options.duration))
     })
 }
 
-fn checkpoint(bench: Bench<'_>, system: &mut dyn System, table: &mut Samples) -> Fallible<()> {
-    system.await_checkpoints()?;
-    let ports = system.ports()?;
-    system.begin_checkpoint()?;
-    observe(bench, system, table, ("Checkpoint", &ports), |system| system.await_checkpoints())
+fn checkpoint(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
+    let (ports, _) = ranked_ports(system)?;
+    system.begin_checkpoint(options)?;
+    observe(options, system, table, ("Checkpoint", &ports), |system| system.await_checkpoints(options))
 }
 
-fn replace(bench: Bench<'_>, system: &mut dyn System, table: &mut Samples) -> Fallible<()> {
-    system.await_checkpoints()?;
-    let mut ports = system.ports()?;
+fn replace(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
+    let (mut ports, victim) = ranked_ports(system)?;
     // A single server stays, and gains a replica.
     ports.truncate((ports.len() - 1).max(1));
-    observe(bench, system, table, ("Replacing a node", &ports), |system| system.replace())?;
-    system.await_redundancy()
+    observe(options, system, table, ("Replacing a node", &ports), |system| system.replace(options, victim))?;
+    system.await_redundancy(options)
 }
 
-fn restart(bench: Bench<'_>, system: &mut dyn System, table: &mut Samples) -> Fallible<()> {
-    system.await_checkpoints()?;
-    let mut ports = system.ports()?;
+fn restart(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
+    let (mut ports, victim) = ranked_ports(system)?;
     ports.pop();
-    system.prepare_restart(false)?;
-    observe(bench, system, table, ("Restart", &ports), |system| system.restart().map(drop))?;
-    system.await_redundancy()?;
-    expect_records(bench, system)
+    system.prepare_restart(options, victim, false)?;
+    observe(options, system, table, ("Restart", &ports), |system| system.restart(options, victim))?;
+    system.await_redundancy(options)?;
+    expect_records(options, system)
 }
 
-fn longest_log(bench: Bench<'_>, system: &mut dyn System, table: &mut Samples) -> Fallible<()> {
+fn longest_log(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
     const ROW: &str = "Restart with the longest log: processor time";
-    system.await_checkpoints()?;
-    let log = system.prepare_restart(true)?;
-    let used = system.restart()?.as_secs_f64();
+    let (_, victim) = ranked_ports(system)?;
+    let log = system.prepare_restart(options, victim, true)?;
+    system.restart(options, victim)?;
+    let used = lifetime_processor_time(system.pids()[victim])?.as_secs_f64();
     let name = system.name();
     table.add_and_print(ROW, &name, Unit::Seconds, used);
     if let Some((other, baseline)) = table.medians(ROW).into_iter().find(|(column, _)| *column != name) {
@@ -117,29 +114,34 @@ fn longest_log(bench: Bench<'_>, system: &mut dyn System, table: &mut Samples) -
     if let Some(bytes) = log {
         table.add_and_print("Restart with the longest log: log", &name, Unit::Megabytes, bytes as f64 / 1e6);
     }
-    system.await_redundancy()?;
-    expect_records(bench, system)
+    system.await_redundancy(options)?;
+    expect_records(options, system)
 }
 
-fn backup(bench: Bench<'_>, system: &mut dyn System, table: &mut Samples) -> Fallible<()> {
-    system.await_checkpoints()?;
-    let ports = system.ports()?;
-    observe(bench, system, table, ("Backup", &ports), |system| system.backup())
+fn backup(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
+    let (ports, _) = ranked_ports(system)?;
+    let dir = temp_dir_in(&options.dir)?;
+    observe(options, system, table, ("Backup", &ports), |system| {
+        system.backup(options, &dir.path().join("backup"))
+    })
 }
 
-fn restore(bench: Bench<'_>, system: &mut dyn System, table: &mut Samples) -> Fallible<()> {
-    system.prepare_restore()?;
-    observe(bench, system, table, ("Restore", &[]), |system| system.restore())?;
-    expect_records(bench, system)
+fn restore(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
+    let dir = temp_dir_in(&options.dir)?;
+    let file = dir.path().join("backup");
+    system.backup(options, &file)?;
+    system.discard()?;
+    observe(options, system, table, ("Restore", &[]), |system| system.restore(options, &file))?;
+    expect_records(options, system)
 }
 
-fn flush(bench: Bench<'_>, system: &mut dyn System, table: &mut Samples) -> Fallible<()> {
-    if expect_records(bench, system).is_err() {
-        system.fill()?;
+fn flush(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
+    if expect_records(options, system).is_err() {
+        system.store(options.records())?;
+        system.await_checkpoints(options)?;
     }
-    system.await_checkpoints()?;
-    let mut connection = connect(Hosts::Loopback.addr(0, system.ports()?[0]))?;
-    connection.set_read_timeout(Some(bench.options.timeout))?;
+    let mut connection = client::connect(system.fastest()?)?;
+    connection.set_read_timeout(Some(options.timeout))?;
     let mut time = |command: &redis::Cmd| {
         let start = now();
         command.exec(&mut connection).map(|()| start.elapsed())

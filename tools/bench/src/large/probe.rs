@@ -7,14 +7,24 @@ use std::time::{Duration, Instant};
 use haystack_launcher::requests::{Client, Request, Tally};
 use haystack_wire::rng::Rng;
 
-use crate::fill::{Records, key};
+use crate::Fallible;
+use crate::fill::Records;
+use crate::keys::record_key;
 use crate::process::{now, pause};
 use crate::report::Measured;
+use crate::system::System;
 
 const CONNECTIONS: u32 = 32;
 const HASHES: u64 = 10_000;
 /// The time that overdue requests get after the end of the work. Those that remain count as failed.
 const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The Redis ports with the fastest first, and the index of the last one's server, which leads the fewest partitions.
+pub(super) fn ranked_ports(system: &dyn System) -> Fallible<(Vec<u16>, usize)> {
+    let ranked = system.by_leadership()?;
+    let addresses = system.addresses();
+    Ok((ranked.iter().map(|server| addresses[*server].port()).collect(), ranked[ranked.len() - 1]))
+}
 
 pub(super) struct Probe<'a> {
     /// The ports over which the connections are spread. With none, there is no load.
@@ -75,7 +85,7 @@ impl Probe<'_> {
 
     /// Seven in ten requests are GETs, two are SETs with a time to live, and one is an HSET.
     fn request(&self, rng: &mut Rng) -> Request {
-        let key = key(rng.below(self.records.keys));
+        let key = record_key(rng.below(self.records.keys));
         let unique = rng.u64();
         let width = self.records.value;
         Request::new(&match rng.below(10) {

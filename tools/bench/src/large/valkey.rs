@@ -1,127 +1,81 @@
-//! One Valkey or Redis that syncs every write. Its checkpoint is a rewrite of the append-only file.
+//! The maintenance of one Valkey. Its checkpoint is a rewrite of the append-only file.
 
 use std::fs;
-use std::time::Duration;
+use std::path::Path;
 
-use redis::{InfoDict, RedisResult, cmd};
+use redis::{InfoDict, cmd};
 
-use super::system::System;
-use super::{Bench, Fallible};
-use crate::hosts::Hosts;
-use crate::others::{Other, Running};
-use crate::pipelines::connect;
-use crate::process::lifetime_processor_time;
+use super::Options;
+use super::maintenance::Maintenance;
+use crate::system::{System as _, Valkey};
+use crate::{Fallible, client};
 
-/// The file that BGSAVE writes.
-const BACKUP: &str = "dump.rdb";
-
-pub(super) struct Valkey<'a> {
-    bench: Bench<'a>,
-    running: Running,
-    /// Whether the append-only file was rewritten after the fill.
-    is_rewritten: bool,
+fn info(valkey: &Valkey, server: u16) -> Fallible<InfoDict> {
+    Ok(cmd("INFO").query(&mut client::connect(valkey.address(server))?)?)
 }
 
-impl<'a> Valkey<'a> {
-    pub(super) fn start(bench: Bench<'a>) -> Fallible<Self> {
-        let running = Other::Redis.start_in(Hosts::Loopback, &bench.options.dir, bench.options.port, true)?;
-        let running = running.ok_or("neither valkey-server nor redis-server is on the PATH")?;
-        let mut valkey = Self { bench, running, is_rewritten: false };
-        valkey.fill()?;
-        Ok(valkey)
-    }
-
-    fn call(&self, command: &str) -> Fallible<()> {
-        Ok(cmd(command).exec(&mut connect(Hosts::Loopback.addr(0, self.bench.options.port))?)?)
-    }
-
-    /// Waits until a server's INFO shows this value. Fails if a server exits.
-    fn await_info(&mut self, server: u16, field: &str, value: &str) -> Fallible<()> {
-        let address = Hosts::Loopback.addr(server, self.bench.options.port + server);
-        let info = || -> RedisResult<InfoDict> { cmd("INFO").query(&mut connect(address)?) };
-        self.bench.wait(&format!("{field}:{value}"), || {
-            if self.running.processes.iter_mut().any(|process| process.has_ended()) {
-                return Err(format!("{} has exited", self.running.version).into());
-            }
-            Ok(info().is_ok_and(|info| info.get::<String>(field).is_some_and(|found| found == value)))
-        })
-    }
-
-    fn load(&mut self) -> Fallible<()> {
-        self.running.start_primary()?;
-        self.await_info(0, "loading", "0")
-    }
+/// Waits until a server's INFO shows this value. Fails if a server exits.
+fn await_info(valkey: &mut Valkey, options: &Options, server: u16, field: &str, value: &str) -> Fallible<()> {
+    options.wait(&format!("{field}:{value}"), || {
+        valkey.check()?;
+        Ok(info(valkey, server)
+            .is_ok_and(|info| info.get::<String>(field).is_some_and(|found| found == value)))
+    })
 }
 
-impl System for Valkey<'_> {
-    fn name(&self) -> String {
-        self.running.version.clone()
-    }
-
-    fn ports(&mut self) -> Fallible<Vec<u16>> {
-        Ok(vec![self.bench.options.port])
-    }
-
-    fn fill(&mut self) -> Fallible<()> {
-        self.is_rewritten = false;
-        Ok(self.running.store(self.bench.records(), self.bench.over)?)
-    }
-
-    fn begin_checkpoint(&mut self) -> Fallible<()> {
-        self.is_rewritten = true;
+impl Maintenance for Valkey {
+    fn begin_checkpoint(&mut self, _: &Options) -> Fallible<()> {
         // The reply follows the fork, whose pause belongs to the checkpoint. So this does not wait for it.
-        let mut connection = connect(Hosts::Loopback.addr(0, self.bench.options.port))?;
-        Ok(connection.send_packed_command(&cmd("BGREWRITEAOF").get_packed_command())?)
+        Ok(self.connect(0)?.send_packed_command(&cmd("BGREWRITEAOF").get_packed_command())?)
     }
 
-    fn await_checkpoints(&mut self) -> Fallible<()> {
-        self.await_info(0, "aof_rewrite_in_progress", "0")?;
-        self.await_info(0, "aof_last_bgrewrite_status", "ok")
+    fn await_checkpoints(&mut self, options: &Options) -> Fallible<()> {
+        await_info(self, options, 0, "aof_rewrite_in_progress", "0")?;
+        await_info(self, options, 0, "aof_last_bgrewrite_status", "ok")
     }
 
-    fn replace(&mut self) -> Fallible<()> {
-        self.running.start_replica()?;
-        self.await_info(1, "master_link_status", "up")
+    /// The replica has no append-only file.
+    fn replace(&mut self, options: &Options, _: usize) -> Fallible<()> {
+        self.add_server(false)?;
+        await_info(self, options, 1, "master_link_status", "up")
     }
 
-    fn prepare_restart(&mut self, _: bool) -> Fallible<Option<u64>> {
-        if !self.is_rewritten {
-            self.begin_checkpoint()?;
-            self.await_checkpoints()?;
+    /// Rewrites the append-only file if most of it has been appended, as after the fill.
+    fn prepare_restart(&mut self, options: &Options, _: usize, _: bool) -> Fallible<Option<u64>> {
+        let info = info(self, 0)?;
+        if info.get::<u64>("aof_current_size") > info.get::<u64>("aof_base_size").map(|base| 2 * base) {
+            self.begin_checkpoint(options)?;
+            self.await_checkpoints(options)?;
         }
         Ok(None)
     }
 
-    fn restart(&mut self) -> Fallible<Duration> {
-        self.running.kill();
-        self.load()?;
-        Ok(lifetime_processor_time(self.running.processes[0].0.id())?)
+    fn restart(&mut self, options: &Options, _: usize) -> Fallible<()> {
+        self.kill();
+        self.add_server(true)?;
+        await_info(self, options, 0, "loading", "0")
     }
 
     /// Removes the replica, so that every part finds a single server.
-    fn await_redundancy(&mut self) -> Fallible<()> {
-        Ok(self.running.remove_replicas()?)
+    fn await_redundancy(&mut self, _: &Options) -> Fallible<()> {
+        self.remove_replicas()
     }
 
-    fn backup(&mut self) -> Fallible<()> {
-        self.call("BGSAVE")?;
-        self.await_info(0, "rdb_bgsave_in_progress", "0")?;
-        self.await_info(0, "rdb_last_bgsave_status", "ok")
+    fn backup(&mut self, options: &Options, file: &Path) -> Fallible<()> {
+        cmd("BGSAVE").exec(&mut self.connect(0)?)?;
+        await_info(self, options, 0, "rdb_bgsave_in_progress", "0")?;
+        await_info(self, options, 0, "rdb_last_bgsave_status", "ok")?;
+        Ok(fs::rename(self.dir(0).join("dump.rdb"), file)?)
     }
 
-    fn prepare_restore(&mut self) -> Fallible<()> {
-        let dir = self.running.primary_dir();
-        if !dir.join(BACKUP).exists() {
-            self.backup()?;
-        }
-        self.running.kill();
-        Ok(fs::remove_dir_all(dir.join("appendonlydir"))?)
+    fn discard(&mut self) -> Fallible<()> {
+        self.kill();
+        Ok(fs::remove_dir_all(self.dir(0).join("appendonlydir"))?)
     }
 
     /// A server with an append-only file ignores a backup, but adopts one that has that file's name.
-    fn restore(&mut self) -> Fallible<()> {
-        let dir = self.running.primary_dir();
-        fs::hard_link(dir.join(BACKUP), dir.join("appendonly.aof"))?;
-        self.load()
+    fn restore(&mut self, options: &Options, file: &Path) -> Fallible<()> {
+        fs::hard_link(file, self.dir(0).join("appendonly.aof"))?;
+        self.restart(options, 0)
     }
 }

@@ -1,18 +1,16 @@
 //! Measures the memory of typical data, when it is new and after half of its elements have been replaced.
 
 use std::ops::Range;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use haystack_wire::rng::Rng;
 use redis::{Cmd, cmd};
 
 use super::{IDLE, Options};
-use crate::daemons::Daemons;
-use crate::others::{Other, Running};
 use crate::samples::{Samples, Unit};
+use crate::system::{Daemons, MEMORY, Setup, System as _, Valkey};
 use crate::variants::Variant;
-use crate::{process, turns};
+use crate::{Fallible, interrupt, process, runner};
 
 /// The time that every system gets to return memory after the replacements.
 const SETTLING: Duration = Duration::from_secs(60);
@@ -159,27 +157,20 @@ impl Shape {
 /// A daemon and a Valkey that hold the same shape.
 struct Pair {
     shape: Shape,
-    port: u16,
     daemon: Daemons,
-    other: Running,
+    valkey: Valkey,
     /// The [`Self::bytes`] before the measured items were added.
     base: [f64; 3],
 }
 
 impl Pair {
     /// Starts both systems, and lets a first quarter of items size their buffers.
-    fn start(
-        shape: Shape,
-        variant: Variant,
-        port: u16,
-        options: &Options,
-        over: &AtomicBool,
-    ) -> Result<Self, String> {
-        let other = Other::Redis.start(port)?.ok_or("valkey-server is not installed")?;
-        let daemon = Daemons::create(variant, 1, &options.variants.dir, "", Some(port + 1), over)?;
-        let mut pair = Self { shape, port, daemon, other, base: [0.0; _] };
+    fn start(shape: Shape, variant: Variant, port: u16, options: &Options) -> Fallible<Self> {
+        let valkey = Valkey::start(false, Setup::single(MEMORY, port))?;
+        let daemon = Daemons::start(variant, Setup::single(&options.variants.dir, port + 1))?;
+        let mut pair = Self { shape, daemon, valkey, base: [0.0; _] };
         let first = 0..pair.measured().start;
-        pair.send(shape.fill(first), over)?;
+        pair.send(shape.fill(first))?;
         process::pause(IDLE);
         pair.base = pair.bytes()?;
         Ok(pair)
@@ -190,36 +181,34 @@ impl Pair {
         first..first + self.shape.elements()
     }
 
-    fn send(&self, commands: impl Iterator<Item = Cmd>, over: &AtomicBool) -> Result<(), String> {
-        let failed = |error: redis::RedisError| format!("{}: {error}", self.shape.name);
-        let connect = |port| redis::Client::open(("127.0.0.1", port))?.get_connection();
-        let mut connections = [connect(self.port).map_err(failed)?, connect(self.port + 1).map_err(failed)?];
+    fn send(&self, commands: impl Iterator<Item = Cmd>) -> Fallible<()> {
+        let mut connections = [self.valkey.connect(0)?, self.daemon.connect(0)?];
         let mut commands = commands.peekable();
         while let Some(first) = commands.peek() {
-            turns::check(over)?;
+            interrupt::check()?;
             let count = PIPELINED_ELEMENTS.div_ceil(first.args_iter().len().div_ceil(8));
             let mut pipeline = redis::pipe();
             commands.by_ref().take(count).for_each(|command| _ = pipeline.add_command(command));
-            connections.iter_mut().try_for_each(|connection| pipeline.exec(connection)).map_err(failed)?;
+            connections.iter_mut().try_for_each(|connection| pipeline.exec(connection))?;
         }
         Ok(())
     }
 
     /// The daemon's resident and counted bytes, and Valkey's resident bytes.
-    fn bytes(&self) -> Result<[f64; 3], String> {
+    fn bytes(&self) -> Fallible<[f64; 3]> {
         let counted: u64 = self.daemon.partition_sizes()?.iter().map(|(_, bytes)| bytes).sum();
-        Ok([self.daemon.resident()? * 1e6, counted as f64, self.other.resident()? * 1e6])
+        Ok([self.daemon.resident()? * 1e6, counted as f64, self.valkey.resident()? * 1e6])
     }
 
     /// Adds the shape's row to a table, and returns its ratio to Valkey.
-    fn report(&self, table: &mut Samples) -> Result<f64, String> {
+    fn report(&self, table: &mut Samples) -> Fallible<f64> {
         let now = self.bytes()?;
         let [resident, counted, other] =
             std::array::from_fn(|at| (now[at] - self.base[at]) / self.shape.items as f64);
         let name = self.shape.name;
         table.add(name, "Resident", Unit::Number, resident.round());
         table.add(name, "Counted", Unit::Number, counted.round());
-        table.add(name, &self.other.version, Unit::Number, other.round());
+        table.add(name, self.valkey.name(), Unit::Number, other.round());
         table.add(name, "Resident to it", Unit::Ratio, resident / other);
         table.add(name, "Counted to resident", Unit::Ratio, counted / resident);
         Ok(resident / other)
@@ -232,30 +221,27 @@ fn add_mean(table: &mut Samples, ratios: &[f64]) {
 }
 
 /// Returns the tables for a variant. The servers of all shapes stay, so that they can settle together.
-pub(super) fn measure(
-    options: &Options,
-    variant: Variant,
-    over: &AtomicBool,
-) -> Result<[Samples; 2], String> {
+pub(super) fn measure(options: &Options, variant: Variant) -> Fallible<[Samples; 2]> {
     let mut new = Samples::new(format!("Bytes per item; {variant}"));
     let mut replaced = Samples::new(format!("After half of the elements were replaced; {variant}"));
-    for _ in 0..options.variants.runs.get() {
+    runner::repeat(options.variants.runs, |_| {
         let mut pairs = Vec::new();
         let mut ratios = Vec::new();
         for (shape, port) in SHAPES.into_iter().zip((options.port..).step_by(2)) {
             eprintln!("{variant}: {}", shape.name);
-            let pair = Pair::start(shape, variant, port, options, over)?;
-            pair.send(shape.fill(pair.measured()), over)?;
+            let pair = Pair::start(shape, variant, port, options)?;
+            pair.send(shape.fill(pair.measured()))?;
             process::pause(IDLE);
             ratios.push(pair.report(&mut new)?);
-            pair.send(shape.replace(pair.measured()), over)?;
+            pair.send(shape.replace(pair.measured()))?;
             pairs.push(pair);
         }
         add_mean(&mut new, &ratios);
-        process::until(SETTLING, || turns::check(over).is_err());
-        turns::check(over)?;
+        process::until(SETTLING, interrupt::is_requested);
+        interrupt::check()?;
         let ratios: Result<Vec<f64>, _> = pairs.iter().map(|pair| pair.report(&mut replaced)).collect();
         add_mean(&mut replaced, &ratios?);
-    }
+        Ok(())
+    })?;
     Ok([new, replaced])
 }

@@ -3,9 +3,10 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use super::Fallible;
-use super::clients::{Load, Outcome};
+use crate::Fallible;
+use crate::closed_loop::{Load, Outcome};
 use crate::hosts::{HOSTS, Hosts};
 use crate::process::Process;
 
@@ -21,23 +22,26 @@ pub(super) struct BullMq(Vec<Process>);
 
 impl BullMq {
     /// Fills the queue up to `backlog` jobs, and measures how fast they are processed.
-    pub(super) fn run(&mut self, load: &Load<'_>, backlog: u64, outcome: &mut Outcome) -> Fallible<()> {
+    pub(super) fn run(&mut self, load: &Load<'_>, backlog: u64, duration: Duration) -> Fallible<Outcome> {
         // An error drops the processes, since their answers may then be out of step.
         let mut workers = std::mem::take(&mut self.0);
         for zone in workers.len() as u16..HOSTS.min(load.clients) {
-            workers.push(Hosts::Zones.start(zone, Path::new("bash"), |command| {
-                command.args(["-ec", &format!("{SETUP}; exec node tests/clients/apps/bullmq_zone.js")]);
-                command.stdin(Stdio::piped()).stdout(Stdio::piped());
-            })?);
+            let mut command = Hosts::Zones.command(zone, Path::new("bash"));
+            command.args(["-ec", &format!("{SETUP}; exec node tests/clients/apps/bullmq_zone.js")]);
+            workers.push(Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?));
         }
-        let address = load.system.address(load.workload);
-        let millis = 2 * load.duration.as_millis();
-        ask(&mut workers, outcome, |zone| format!("fill {address} {}", if zone == 0 { backlog } else { 0 }))?;
-        ask(&mut workers, outcome, |zone| {
+        // The address is the same in every zone.
+        let address = load.system.addresses()[0];
+        let millis = 2 * duration.as_millis();
+        let mut outcome = Outcome::default();
+        ask(&mut workers, &mut outcome, |zone| {
+            format!("fill {address} {}", if zone == 0 { backlog } else { 0 })
+        })?;
+        ask(&mut workers, &mut outcome, |zone| {
             format!("work {address} {} {millis}", (load.clients - zone).div_ceil(HOSTS))
         })?;
         self.0 = workers;
-        Ok(())
+        Ok(outcome)
     }
 }
 
