@@ -60,7 +60,7 @@ fn records(options: &Options) -> Fallible<Samples> {
     // Replies arrive out of order, so the load runs a little into a second pass over the keys.
     let operations = keys + IN_FLIGHT as u64;
     let mut table =
-        Samples::comparing(format!("Resident memory of the largest process, {keys} records"), Ratios::InRow);
+        Samples::comparing(format!("Resident memory of the largest process, {keys} records"), Ratios::Below);
     let values = if options.values.is_empty() { &VALUES[..] } else { &options.values };
     runner::compare(options.variants.runs, values, |_, &value| {
         let row = format!("Values of {value} B");

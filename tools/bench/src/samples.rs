@@ -55,11 +55,11 @@ fn median(sorted: &[f64]) -> f64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ratios {
     /// Instead of the system's value.
-    InPlace,
+    Instead,
     /// In a further column for each system but the baseline.
-    InColumn,
+    Beside,
     /// In a further row.
-    InRow,
+    Below,
 }
 
 /// Rows and columns appear in the order of their first samples. A table without samples prints nothing.
@@ -77,7 +77,7 @@ pub(crate) struct Samples {
 
 impl Samples {
     pub(crate) fn new(title: impl Display) -> Self {
-        Self::comparing(title, Ratios::InPlace)
+        Self::comparing(title, Ratios::Instead)
     }
 
     pub(crate) fn comparing(title: impl Display, ratios: Ratios) -> Self {
@@ -101,14 +101,14 @@ impl Samples {
             *baseline = value;
         }
         let ratio = value / *baseline;
-        if is_baseline || self.ratios != Ratios::InPlace {
+        if is_baseline || self.ratios != Ratios::Instead {
             self.add(&row, &system, unit, value);
         }
         match self.ratios {
-            Ratios::InRow => self.add(format!("{row}, ratio"), system, Unit::Ratio, ratio),
+            Ratios::Below => self.add(format!("{row}, ratio"), system, Unit::Ratio, ratio),
             _ if is_baseline => {}
-            Ratios::InColumn => self.add(row, format!("{system}: ratio"), Unit::Ratio, ratio),
-            Ratios::InPlace => self.add(row, system, Unit::Ratio, ratio),
+            Ratios::Beside => self.add(row, format!("{system}: ratio"), Unit::Ratio, ratio),
+            Ratios::Instead => self.add(row, system, Unit::Ratio, ratio),
         }
     }
 
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn each_ratio_refers_to_the_baseline_of_its_own_run() {
-        let mut table = Samples::comparing("Rate", Ratios::InColumn);
+        let mut table = Samples::comparing("Rate", Ratios::Beside);
         for (baseline, value) in [(10.0, 20.0), (100.0, 50.0), (40.0, 30.0)] {
             table.compare("SET", "a", Unit::Whole, baseline);
             table.compare("SET", "b", Unit::Whole, value);

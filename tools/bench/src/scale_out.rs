@@ -105,7 +105,7 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
     let workloads = select(&WORKLOADS, &options.workloads);
     let share = options.quota / 100.0;
     let mut tables =
-        Vec::from_iter(workloads.iter().map(|(title, _)| Samples::comparing(title, Ratios::InRow)));
+        Vec::from_iter(workloads.iter().map(|(title, _)| Samples::comparing(title, Ratios::Below)));
     runner::compare(options.runs, &options.nodes, |_, &nodes| {
         let cluster = Cluster::start(nodes, options)?;
         let clients =

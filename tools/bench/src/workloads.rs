@@ -1,4 +1,6 @@
 //! The table of Redis workloads. `zones` and `redis` take any row in `--workloads`, and `costs` in `--ratios`.
+//!
+//! A new workload is one row, such as `read("strlen", "STRLEN <record:0..1000>")`. [`Workload`] has the further options.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -82,7 +84,7 @@ pub(crate) static WORKLOADS: LazyLock<Vec<Workload>> = LazyLock::new(|| {
 pub(crate) struct Workload {
     /// Its name on the command line.
     pub(crate) name: String,
-    /// The templates of one operation. Each is sent once the previous one has succeeded.
+    /// The templates of one operation. Each is sent once the previous one has succeeded. Only the first may get a null array.
     pub(crate) steps: Vec<String>,
     /// How often each step is repeated in its pipeline.
     pub(crate) depth: usize,

@@ -88,7 +88,7 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
 
     let mut bullmq = BullMq::default();
     let mut errors = 0;
-    let mut rates = Samples::comparing("Operations per second", Ratios::InColumn);
+    let mut rates = Samples::comparing("Operations per second", Ratios::Beside);
     let mut costs = Samples::new("Servers' processor time per job");
     let mut latencies = Samples::new("Latency of one client");
     let mut medians = Samples::new("Median latency");

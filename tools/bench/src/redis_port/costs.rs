@@ -235,3 +235,17 @@ impl Pool<'_> {
         Ok(system)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_row_that_a_ratio_names_exists() {
+        for (_, (_, work, _)) in RATIOS {
+            if let Work::Row(name) = work {
+                assert!(workloads::names().contains(&name), "{name}");
+            }
+        }
+    }
+}

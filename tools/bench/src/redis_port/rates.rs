@@ -53,7 +53,7 @@ pub(super) fn run(options: &Options, workloads: &[&Workload]) -> Fallible<String
     let systems = once(valkey).chain(clusters).enumerate().map(start).collect::<Fallible<Vec<_>>>()?;
 
     let mut jobs =
-        Samples::comparing(format!("Jobs per second, database {}", options.database), Ratios::InPlace);
+        Samples::comparing(format!("Jobs per second, database {}", options.database), Ratios::Instead);
     if workloads.iter().any(|workload| workload.driver == Driver::BullMq) {
         // The library starts too slowly for short turns, so each run uses the next daemon of a cluster.
         runner::compare(variants.runs, &systems, |run, system| {
@@ -76,7 +76,7 @@ pub(super) fn run(options: &Options, workloads: &[&Workload]) -> Fallible<String
     let mut comparison = Comparison {
         options,
         systems: &systems,
-        means: Samples::comparing("Mean of the three daemons", Ratios::InPlace),
+        means: Samples::comparing("Mean of the three daemons", Ratios::Instead),
         roles: Samples::new("By the daemon's role"),
         sizes: Samples::new("Relative to the small collection"),
     };
