@@ -411,8 +411,9 @@ impl RedisPort {
         if let Some(date) = self.date.poll(now, node) {
             self.threads.broadcast(&Order::Date(date));
         }
-        // The threads serve nothing without a level, so they get it only after the date.
-        let level = node.level().filter(|_| self.date.is_settled());
+        // The threads serve nothing without a level, so they get it only after the date. A level that is too old
+        // must reach them at once: no date may ever come, and clients would wait instead of being refused.
+        let level = node.level().filter(|level| self.date.is_settled() || !level.is_served());
         if level != self.level {
             self.level = level;
             self.pool.set_level(self.level.unwrap_or_default());

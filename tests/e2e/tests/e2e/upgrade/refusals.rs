@@ -18,6 +18,7 @@ fn check_skipping_a_release(from: &Release) {
     await_remedy(&deployment.cluster, "n1", &deployment.cluster.address("n2"), "cannot skip a release");
     // The older nodes are a majority, and go on alone.
     deployment.check("n2");
+    deployment.cluster.until_logged("n1", "refusing Redis and Sentinel clients, ");
     assert!(deployment.try_connect("n1").is_none());
 
     for name in ["n2", "n3"] {
