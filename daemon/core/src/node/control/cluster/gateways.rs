@@ -84,8 +84,11 @@ impl Gateways {
             let Some(member) = membership.members().find(|member| member.node == node) else {
                 return Some(Duration::MAX);
             };
-            let is_dead = member.state > MemberState::Suspect;
-            cx.transport.silence(cx.now, node, member.addr).or(is_dead.then_some(Duration::MAX))
+            // Only its own link speaks for a dead member. Anything else from its address may come from a successor.
+            if member.state > MemberState::Suspect && !cx.transport.hears(cx.now, node) {
+                return Some(Duration::MAX);
+            }
+            cx.transport.silence(cx.now, node, member.addr)
         };
         self.primary.review(
             cx.now,
