@@ -102,7 +102,15 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("daemon/common/input", &[]),
     (
         "tools/bench",
-        &["haystack-wire", "haystack-client", "haystack-core", "haystack-socket", "haystack-launcher"],
+        &[
+            "haystack-wire",
+            "haystack-client",
+            "haystack-core",
+            "haystack-resp",
+            "haystack-script",
+            "haystack-socket",
+            "haystack-launcher",
+        ],
     ),
     ("tools/launcher", &["haystack-wire", "haystack-client"]),
     ("tests/kit", &[]),

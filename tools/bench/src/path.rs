@@ -1,12 +1,15 @@
 //! Measures the CPU cost of an operation without system calls: client, leader and followers run on one thread in
 //! virtual time. The work is deterministic, so `valgrind --tool=callgrind` can profile it exactly.
 
+mod native;
+mod port;
+
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant as Wall};
 
 use bytes::Bytes;
-use haystack_client::core::{Client, Config as ClientConfig, Operation};
+use haystack_client::core::Client;
 use haystack_core::config::Config;
 use haystack_core::directory::identity_file::IdentityRecord;
 use haystack_core::node::{Identity, Node, Record};
@@ -17,6 +20,8 @@ use slog::{Logger, o};
 use structopt::StructOpt;
 
 use crate::load::numbered;
+use native::Native;
+use port::{Connection, Workload};
 
 const NODES: usize = 3;
 /// The one-way delay of a datagram, which is also the clock's step.
@@ -41,6 +46,9 @@ pub(crate) struct Options {
     /// Read instead of writing
     #[structopt(long)]
     get: bool,
+    /// Send this through a Redis gateway instead: set, hset, multi or script. Each client has a gateway of its own
+    #[structopt(long, parse(try_from_str = port::workload), conflicts_with = "get")]
+    redis: Option<&'static Workload>,
     /// Number of partitions
     #[structopt(long, default_value = "8")]
     partitions: u32,
@@ -49,10 +57,22 @@ pub(crate) struct Options {
     random: bool,
 }
 
+/// A source of operations.
+trait Caller {
+    /// The client that exchanges datagrams with the nodes.
+    fn client(&mut self) -> &mut Client;
+    /// Begins an operation on this key.
+    fn begin(&mut self, now: Instant, key: &[u8]) -> Result<(), String>;
+    /// Handles input and timers, and returns the number of operations that have ended. Fails if one of them has.
+    fn run(&mut self, now: Instant) -> Result<usize, String>;
+}
+
 struct World {
     now: Instant,
     nodes: Vec<Node>,
-    clients: Vec<Client>,
+    callers: Vec<Box<dyn Caller>>,
+    /// The number of operations that each caller has in flight.
+    in_flight: Vec<usize>,
     mail: VecDeque<(SocketAddr, SocketAddr, Vec<u8>)>,
     /// Buffers to use again.
     spare: Vec<Vec<u8>>,
@@ -78,17 +98,21 @@ impl World {
             let log = Logger::root(slog::Discard, o!());
             Node::new(config, identity, Instant::ZERO, Rng::from_u64(at as u64), log)
         };
-        let client = |at: usize| {
-            let config = ClientConfig::new(founders.clone());
-            Client::new(config, Instant::ZERO, Rng::from_u64(1_000 + at as u64))
+        let caller = |at: usize| -> Result<Box<dyn Caller>, String> {
+            let rng = Rng::from_u64(1_000 + at as u64);
+            let value = vec![b'v'; options.value];
+            Ok(match options.redis {
+                Some(workload) => Box::new(Connection::new(founders.clone(), workload, value, rng)?),
+                None => {
+                    Box::new(Native::new(founders.clone(), (!options.get).then(|| Bytes::from(value)), rng)?)
+                }
+            })
         };
         Ok(Self {
             now: Instant::ZERO,
             nodes: (0..NODES).map(node).collect(),
-            clients: (0..options.clients)
-                .map(client)
-                .collect::<Result<_, _>>()
-                .map_err(|error| error.to_string())?,
+            callers: (0..options.clients).map(caller).collect::<Result<_, _>>()?,
+            in_flight: vec![0; options.clients],
             mail: VecDeque::new(),
             spare: Vec::new(),
             datagrams: 0,
@@ -97,14 +121,14 @@ impl World {
     }
 
     /// One loop iteration of every process: input, timers, then output.
-    fn turn(&mut self) {
+    fn turn(&mut self) -> Result<(), String> {
         self.now += WAY;
         for _ in 0..self.mail.len() {
             let Some((from, to, mut datagram)) = self.mail.pop_front() else { break };
             let to = usize::from(to.port()) - 7400;
             match self.nodes.get_mut(to) {
                 Some(node) => node.handle_datagram(self.now, from, &mut datagram),
-                None => self.clients[to - NODES].handle_datagram(self.now, from, &mut datagram),
+                None => self.callers[to - NODES].client().handle_datagram(self.now, from, &mut datagram),
             }
             self.spare.push(datagram);
         }
@@ -124,10 +148,9 @@ impl World {
             }
             self.spare.push(buf);
         }
-        for (at, client) in self.clients.iter_mut().enumerate() {
-            if client.poll_timeout().is_some_and(|due| due <= self.now) {
-                client.handle_timeout(self.now);
-            }
+        for (at, caller) in self.callers.iter_mut().enumerate() {
+            self.in_flight[at] -= caller.run(self.now)?;
+            let client = caller.client();
             let mut buf = self.spare.pop().unwrap_or_default();
             while let Some(transmit) = client.poll_transmit(self.now, &mut buf) {
                 self.datagrams += 1;
@@ -136,39 +159,24 @@ impl World {
             }
             self.spare.push(buf);
         }
+        Ok(())
     }
 
-    /// Runs operations to completion, and returns how many failed.
-    fn run(&mut self, options: &Options, operations: u64) -> Result<u64, String> {
+    /// Runs operations to completion.
+    fn run(&mut self, options: &Options, operations: u64) -> Result<(), String> {
         let mut begun = 0;
-        let mut done = 0;
-        let mut failed = 0;
-        let value = Bytes::from(vec![b'v'; options.value]);
-        let mut free: Vec<usize> = vec![options.outstanding; self.clients.len()];
-        while done < operations {
-            for (client, free) in self.clients.iter_mut().zip(&mut free) {
-                while *free > 0 && begun < operations {
+        while begun < operations || self.in_flight.iter().any(|count| *count > 0) {
+            for (caller, in_flight) in self.callers.iter_mut().zip(&mut self.in_flight) {
+                while *in_flight < options.outstanding && begun < operations {
                     let number = if options.random { self.rng.below(1_000_000) } else { begun % 10_000 };
-                    let key = Bytes::copy_from_slice(&numbered(number));
-                    let operation =
-                        if options.get { Operation::get(key) } else { Operation::put(key, value.clone()) };
-                    client
-                        .submit(self.now, operation, self.now + PATIENCE)
-                        .map_err(|error| error.to_string())?;
-                    *free -= 1;
+                    caller.begin(self.now, &numbered(number))?;
+                    *in_flight += 1;
                     begun += 1;
                 }
             }
-            self.turn();
-            for (client, free) in self.clients.iter_mut().zip(&mut free) {
-                while let Some(completion) = client.poll_completion() {
-                    *free += 1;
-                    done += 1;
-                    failed += u64::from(completion.outcome.is_err());
-                }
-            }
+            self.turn()?;
         }
-        Ok(failed)
+        Ok(())
     }
 }
 
@@ -180,14 +188,11 @@ impl World {
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let mut world = World::new(options)?;
     // Warm up links, sessions and maps.
-    let failed = world.run(options, 1_000.min(options.operations))?;
+    world.run(options, 1_000.min(options.operations))?;
     let begin = Wall::now();
     let before = world.datagrams;
-    let failed = failed + world.run(options, options.operations)?;
+    world.run(options, options.operations)?;
     let took = begin.elapsed();
-    if failed > 0 {
-        return Err(format!("{failed} operations failed"));
-    }
     let each = |total: f64| total / options.operations as f64;
     println!(
         "{} operations, {} clients with {} each: {:.0} ns and {:.2} datagrams per operation, summed over clients \
