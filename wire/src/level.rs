@@ -50,6 +50,8 @@ levels! {
         ReplicaAges,
         /// `CONFIG SET` of `timeout` and `tcp-keepalive`, which an older daemon would ignore.
         IdleSettings,
+        /// The refusals and responses that `Outcome::without_reasons` replaces. Only the ends of the link must support it.
+        Reasons,
     }
 }
 

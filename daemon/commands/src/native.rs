@@ -253,6 +253,25 @@ impl Native {
         !self.writes() && self.more.is_none()
     }
 
+    /// The key, if the command only reads its value.
+    #[inline]
+    pub const fn as_get(&self) -> Option<&Bytes> {
+        if self.only_reads_one_key() && self.condition.is_none() && self.gets_value() {
+            Some(&self.key)
+        } else {
+            None
+        }
+    }
+
+    /// The key and the value, if the command only stores a string without a deadline, and always replies alike.
+    #[inline]
+    pub const fn as_put(&self) -> Option<(&Bytes, &Bytes)> {
+        match (&self.change, &self.more, &self.condition, &self.output) {
+            (Change::Put(value, Expiry::Never), None, None, Output::OkOrNil) => Some((&self.key, value)),
+            _ => None,
+        }
+    }
+
     /// Whether the output or the condition depends on the values.
     #[inline]
     pub const fn gets_value(&self) -> bool {

@@ -617,7 +617,7 @@ impl View {
                         if cell.has_new_deadline { Expiry::of(*ttl_ms, *date) } else { Expiry::Keep };
                     push(match &cell.draft {
                         Some(draft) => Action::Edit(Box::new(draft.edit(key, expiry, rows(draft)))),
-                        None if let Some(sparse) = sparse => Action::Edit(sparse.patch(expiry).into_edit()),
+                        None if let Some(sparse) = sparse => Action::Patch(Box::new(sparse.patch(expiry))),
                         None => Action::Put { value: value.clone(), expiry },
                     });
                 }

@@ -21,7 +21,7 @@
 //! | Put, delete, CAS by version | Replaces the collection |
 //! | Increment; test of the value in a CAS or a transaction | Fails |
 //! | `Expire`, `Touch` | Keeps the rows. A participant marks its lock, so that the home knows that the key is a collection |
-//! | Scan, listing with values | `Forbidden`, so that no old tool omits a collection silently |
+//! | Scan, listing with values | `Refusal::Collection`, so that no old tool omits a collection silently |
 //!
 //! # Indexes
 //!
@@ -112,11 +112,19 @@ impl<'a> Collections<'a> {
     /// find them under their new key.
     #[inline]
     pub(super) fn awaits_cut(self, Op { key, action }: &Op) -> bool {
-        let Action::Edit(edit) = action else { return false };
-        match &edit.base {
-            Base::Empty => false,
-            Base::Own => self.hiding(key).is_some_and(|it| self.visible(&it).is_touched_by(edit)),
-            Base::Moved(source) => self.is_hiding(source),
+        match action {
+            Action::Edit(edit) => match &edit.base {
+                Base::Empty => false,
+                Base::Own => self.hiding(key).is_some_and(|it| {
+                    self.visible(&it).hides_any(edit.rows.iter().map(|row| (row.index, &row.subkey)))
+                }),
+                Base::Moved(source) => self.is_hiding(source),
+            },
+            // A patch cannot change a collection, but released replicas let it wait, and all must apply a log alike.
+            Action::Patch(patch) => {
+                self.hiding(key).is_some_and(|it| self.visible(&it).hides_any(patch.encoded_rows()))
+            }
+            _ => false,
         }
     }
 

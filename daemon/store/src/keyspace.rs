@@ -18,7 +18,6 @@ use haystack_instrument::mutation::mutated;
 use haystack_wire::ids::{GroupId, LogIndex, Slot, Version};
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{Change, Expiry, Feed, TransactionId};
-use haystack_wire::message::patch::Patch;
 
 use crate::collections::{Collections, Editor};
 use crate::deadlines::{Deadlines, set_expiry, set_scheduled};
@@ -170,8 +169,8 @@ impl Keyspace {
             }
             Change::Expire(_)
                 if self.rows.records().get(key).is_none() || mutated!(self.rows.limits, RenewalIgnored) => {}
-            Change::Edit(edit) if let Some(patch) = Patch::of(edit) => {
-                if let Some(value) = self.rows.patch(key, &patch) {
+            Change::Patch(patch) => {
+                if let Some(value) = self.rows.patch(key, patch) {
                     self.end_put(key, &value, deadline, patch.expiry);
                 }
             }

@@ -31,19 +31,20 @@ fn only_codecs_name_a_sentinel() {
             format!("{} ", text.replace(['.', ',', ')', ';'], " ")).contains(sentinel)
         });
     }
-    confine("", &["wire/src/message/metadata", "wire/src/message/patch"], "use `Patch` or `Parts`", |text| {
-        words(text).any(|word| ["lengths_in", "metadata_of"].contains(&word))
+    confine("", &["wire/src/message/metadata", "wire/src/message/patch"], "use `Parts`", |text| {
+        words(text).any(|word| ["len_in", "metadata_of"].contains(&word))
     });
 }
 
 /// Code that handled these types would have to know their sentinels.
 #[test]
 fn only_codecs_and_the_client_library_use_the_released_forms() {
-    for (released, internal) in [("TurnRequest", "KeyRequest"), ("SplitSetting", "ModeSetting")] {
-        confine("", &["wire", "tools/client"], &format!("use `{internal}`"), |text| {
-            words(text).any(|word| word == released)
-        });
-    }
+    confine("", &["wire", "tools/client"], "use `ModeSetting`", |text| {
+        words(text).any(|word| word == "SplitSetting")
+    });
+    confine("", &["wire", "tools"], "use `Request`", |text| {
+        text.contains("haystack_client") && words(text).any(|word| word == "Operation")
+    });
 }
 
 #[test]

@@ -18,7 +18,8 @@ use haystack_wire::message::data::{Call, Kind, Query, TransactionId};
 use haystack_wire::message::directory::{
     GroupView, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
 };
-use haystack_wire::message::turn::{Envelope, TurnRequest};
+use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::turn::Envelope;
 use haystack_wire::slot::{even_partitions, slot_of};
 use haystack_wire::unlisted_variant;
 
@@ -186,10 +187,10 @@ impl Cluster {
             RequestBody::Command(bytes) if Kind::of(bytes) == Kind::Call => {
                 group.call(request.group, epoch, decode_call(bytes)).unwrap_or_else(Outcome::Refused)
             }
-            RequestBody::Command(bytes) if TurnRequest::matches(bytes) => {
-                let keys = match decode_whole(bytes, "TurnRequest").unwrap() {
-                    TurnRequest::Fetch { keys, .. } | TurnRequest::Take { keys, .. } => keys,
-                    TurnRequest::Release { .. } => Vec::new(),
+            RequestBody::Command(bytes) if KeyRequest::matches(bytes) => {
+                let keys = match decode_whole(bytes, "KeyRequest").unwrap() {
+                    KeyRequest::Fetch { keys, .. } | KeyRequest::Take { keys, .. } => keys,
+                    KeyRequest::Release { .. } | KeyRequest::Progress(_) => Vec::new(),
                 };
                 group.query(epoch, Query::Read { keys }).unwrap_or_else(Outcome::Refused)
             }

@@ -14,7 +14,8 @@ use haystack_wire::keys::{KeyId, KeyRing, Rights, Role, new_cluster_key};
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::client::Command;
 use haystack_wire::message::data::{Call, Decision, Query};
-use haystack_wire::message::turn::{self, TurnRequest};
+use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::turn;
 use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
 use haystack_wire::seal::{Association, Envelope, LongSealer, Sealer};
 use haystack_wire::storage::{CheckpointFrame, Manifest, Record};
@@ -41,7 +42,7 @@ pub fn command(data: &[u8]) {
     decodes::<Query>(data);
     decodes::<BackupRequest>(data);
     decodes::<Decision>(data);
-    decodes::<TurnRequest>(data);
+    decodes::<KeyRequest>(data);
     if let Some(envelope) = turn::Envelope::open(&Bytes::copy_from_slice(data)) {
         // Default options are encoded without an envelope.
         let again = turn::Envelope::wrap(envelope.options, &envelope.call);

@@ -336,10 +336,11 @@ impl Actor {
     /// Checks and records the operations that have completed.
     pub(crate) fn end(&mut self, who: &str, now: u64, clock: Clock, record: &mut Record) -> Check {
         while let Some(completion) = self.core.poll_completion() {
-            if let Some(user) = self.user.as_mut().filter(|user| user.awaits(completion.op)) {
-                user.handle_completion(who, &mut record.references, completion)?;
-                continue;
-            }
+            let completion = match &mut self.user {
+                Some(user) => user.handle_completion(who, &mut record.references, completion)?,
+                None => Some(completion),
+            };
+            let Some(completion) = completion else { continue };
             let Some(at) = self.workers.iter().position(|worker| worker.waits.is_for(completion.op)) else {
                 ensure!(false, Integrity, "{who} got an unexpected or duplicate answer");
                 return Ok(());

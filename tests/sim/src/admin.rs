@@ -5,6 +5,7 @@ pub(crate) mod leases;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use haystack_client::core::data::Request;
 use haystack_client::core::{AdminTarget, Answer, Client, OpId};
 use haystack_core::directory::machine::{DirectoryCommand, Proposal};
 use haystack_kit::Dice;
@@ -129,8 +130,10 @@ impl Administrator {
     pub(crate) fn finalize_upgrade(&mut self, now: Instant) {
         if self.scripted.is_none() {
             let raise = Maintenance::RaiseLevel { level: Level::LATEST.number() };
-            self.scripted =
-                self.core.submit_maintenance(now, AdminTarget::Any, raise, now + Duration::from_secs(1)).ok();
+            self.scripted = self
+                .core
+                .submit(now, Request::admin(AdminTarget::Any, raise), now + Duration::from_secs(1))
+                .ok();
         }
     }
 
@@ -138,8 +141,10 @@ impl Administrator {
     pub(crate) fn prefer_zones(&mut self, now: Instant, zones: Vec<String>) {
         if self.scripted.is_none() {
             let change = Change::PreferredZones(zones);
-            self.scripted =
-                self.core.submit_configure(now, AdminTarget::Any, change, now + Duration::from_secs(1)).ok();
+            self.scripted = self
+                .core
+                .submit(now, Request::admin(AdminTarget::Any, change), now + Duration::from_secs(1))
+                .ok();
         }
     }
 
@@ -156,7 +161,7 @@ impl Administrator {
         let dry = self.dice.chance(self.habits.dry);
         let request = AdminRequest::Order { order: order.clone(), dry };
         let due = clock.at(now + TIMEOUT);
-        if let Ok(id) = self.core.submit_admin(clock.at(now), AdminTarget::Any, request, due) {
+        if let Ok(id) = self.core.submit(clock.at(now), Request::admin(AdminTarget::Any, request), due) {
             *record.orders.entry(("orders.sent", name(&order))).or_default() += 1;
             self.asked = Some(PendingRequest { id, order, dry, since: record.references.commands().len() });
         }

@@ -25,11 +25,10 @@ pub(crate) mod wipe;
 
 use std::time::Duration;
 
-use haystack_client::Error;
-use haystack_client::core::{AdminTarget, Answer, Client, OpId};
+use haystack_client::core::data::{Control, Request};
+use haystack_client::core::{AdminTarget, Answer};
 use haystack_core::config::StorageLimits;
 use haystack_core::mutation::Mutations;
-use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::plan::Order;
@@ -89,10 +88,13 @@ fn submit_order(sim: &mut Cluster, order: &Order) -> Check {
 /// Retries an admin request until it is done or refused, and returns whether it was done.
 fn administer(
     sim: &mut Cluster,
-    submit: impl Fn(&mut Client, Instant, Instant) -> Result<OpId, Error>,
+    target: AdminTarget,
+    request: impl Into<Control>,
 ) -> Result<bool, Violation> {
+    let request = Request::admin(target, request);
     for _ in 0..20 {
-        if let Ok(Answer::Admin(reply)) = ask(sim, sim.world.administrators().start, &submit)?.outcome {
+        if let Ok(Answer::Admin(reply)) = ask(sim, sim.world.administrators().start, request.clone())?.outcome
+        {
             match *reply {
                 AdminReply::Done(_) => return Ok(true),
                 AdminReply::Refused(_) => break,
@@ -175,7 +177,7 @@ fn await_idle_cluster(sim: &mut Cluster, within: u64) -> Check {
 }
 
 fn submit_request(sim: &mut Cluster, target: AdminTarget, request: &AdminRequest) -> Result<bool, Violation> {
-    administer(sim, |core, now, due| core.submit_admin(now, target, request.clone(), due))
+    administer(sim, target, request.clone())
 }
 
 fn split(sim: &mut Cluster) -> Check {

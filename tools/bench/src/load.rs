@@ -166,18 +166,10 @@ impl Member {
                     measured.failed += 1;
                     self.owned[slot].1 = actual.map(|actual| actual.value);
                 }
-                Ok(_) => measured.record(now.saturating_since(sent)),
-                Err(_) => measured.failed += 1,
-            }
-            source.iter_mut().try_for_each(|source| self.submit(source, slot, now))?;
-        }
-        while let Some(completion) = self.client.poll_data_completion() {
-            let Some((_, sent, slot)) = self.take_sent(completion.op) else { continue };
-            match completion.outcome {
-                Ok(data::Answer::Executed { verdict: Verdict::Then(_), .. }) => {
-                    measured.record(now.saturating_since(sent));
+                Ok(Answer::Executed { verdict: Verdict::Otherwise(_) | Verdict::Failed(_), .. }) | Err(_) => {
+                    measured.failed += 1
                 }
-                _ => measured.failed += 1,
+                Ok(_) => measured.record(now.saturating_since(sent)),
             }
             source.iter_mut().try_for_each(|source| self.submit(source, slot, now))?;
         }
@@ -193,18 +185,14 @@ impl Member {
     fn submit(&mut self, source: &mut Source<'_>, slot: usize, now: Instant) -> Fallible<()> {
         let deadline = now + PATIENCE;
         source.counter += 1;
-        let mut run =
-            |transaction| self.client.submit_data(now, data::Request::Transaction(transaction), deadline);
-        let op = match source.load.mix {
-            Mix::Plain(get, put, cas) => {
-                self.client.submit(now, source.next((get, put, cas), &mut self.owned[slot]), deadline)
-            }
-            Mix::RandomValues => self.client.submit(now, source.random_put(), deadline),
-            Mix::Tagged => self.client.submit(now, source.tagged_put(&self.tag), deadline),
-            Mix::Increments => run(Transaction::single(source.key(), Action::Increment(1))),
-            Mix::Pairs => run(source.pair()),
+        let request: data::Request = match source.load.mix {
+            Mix::Plain(get, put, cas) => source.next((get, put, cas), &mut self.owned[slot]).into(),
+            Mix::RandomValues => source.random_put().into(),
+            Mix::Tagged => source.tagged_put(&self.tag).into(),
+            Mix::Increments => Transaction::single(source.key(), Action::Increment(1)).into(),
+            Mix::Pairs => source.pair().into(),
         };
-        self.sent.push_back((op?, now, slot));
+        self.sent.push_back((self.client.submit(now, request, deadline)?, now, slot));
         Ok(())
     }
 }

@@ -20,12 +20,12 @@ use haystack_wire::message::admin::{AdminReply, AdminRequest, EventRecord, SlotR
 use haystack_wire::message::client::{Expect, Versioned};
 use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::shared::{Change, Reading};
 use haystack_wire::message::splitting::SplitSetting;
 
-use crate::core::{AdminTarget, Answer, Completion, Inspected, OpId, Operation, Stats, data};
+use crate::core::data::{Control, Request};
+use crate::core::{AdminTarget, Answer, Completion, OpId, Operation, Stats};
 use crate::event_loop::EventLoop;
 use crate::options::Options;
 use driver::{Driver, KEEPER_PAUSE};
@@ -255,7 +255,7 @@ impl Connection {
     /// # Errors
     /// [`Error::Unreachable`] if the request could not be sent, [`Error::Timeout`] if it was sent but got no response.
     pub fn admin(&mut self, target: AdminTarget, request: AdminRequest) -> Result<AdminReply, Error> {
-        self.driver().admin(|client, now, deadline| client.submit_admin(now, target, request, deadline))
+        self.driver().admin(target, Control::Admin(request))
     }
 
     /// Sends a maintenance request to `target`, once.
@@ -263,7 +263,7 @@ impl Connection {
     /// # Errors
     /// As [`admin`](Self::admin). A node whose release predates feature levels never responds.
     pub fn maintain(&mut self, target: AdminTarget, request: Maintenance) -> Result<AdminReply, Error> {
-        self.driver().admin(|client, now, deadline| client.submit_maintenance(now, target, request, deadline))
+        self.driver().admin(target, Control::Maintain(request))
     }
 
     /// Changes a cluster setting for automatic splits. The request is sent to `target`, once.
@@ -271,8 +271,7 @@ impl Connection {
     /// # Errors
     /// As [`admin`](Self::admin).
     pub fn set_splitting(&mut self, target: AdminTarget, setting: SplitSetting) -> Result<AdminReply, Error> {
-        self.driver()
-            .admin(|client, now, deadline| client.submit_set_splitting(now, target, setting, deadline))
+        self.driver().admin(target, Control::SetMode(setting))
     }
 
     /// Changes the shared configuration, for `haystackctl`. The request is sent to `target`, once.
@@ -281,7 +280,7 @@ impl Connection {
     /// As [`admin`](Self::admin). A node whose release has no shared configuration never responds.
     #[doc(hidden)]
     pub fn configure(&mut self, target: AdminTarget, change: Change) -> Result<AdminReply, Error> {
-        self.driver().admin(|client, now, deadline| client.submit_configure(now, target, change, deadline))
+        self.driver().admin(target, change.into())
     }
 
     /// Returns a node's configuration or its refusal, for `haystackctl`.
@@ -290,9 +289,10 @@ impl Connection {
     /// As [`configure`](Self::configure).
     #[doc(hidden)]
     pub fn read_config(&mut self, target: AdminTarget) -> Result<Result<Reading, AdminReply>, Error> {
-        let mut driver = self.driver();
-        let reply = driver.admin(|client, now, deadline| client.submit_read_config(now, target, deadline))?;
-        Ok(driver.io.client.take_reading().ok_or(reply))
+        match self.driver().call(Request::Admin(target, Control::ReadConfig))? {
+            Answer::Config(reading) => Ok(Ok(*reading)),
+            other => answer::admin(other).map(Err),
+        }
     }
 
     /// Returns the details of the latest status from `node`, if its release sends any, for `haystackctl`.
@@ -308,9 +308,9 @@ impl Connection {
     /// As [`admin`](Self::admin). A node that sends no [details](Self::details_of) never responds.
     #[doc(hidden)]
     pub fn read_actions(&mut self, node: NodeId, from: u64) -> Result<Vec<ActionRecord>, Error> {
-        let mut driver = self.driver();
-        driver.admin(|client, now, deadline| client.submit_read_actions(now, node, from, deadline))?;
-        Ok(driver.io.client.take_actions())
+        let answer =
+            self.driver().call(Request::Admin(AdminTarget::Node(node), Control::ReadActions(from)))?;
+        Ok(if let Answer::Actions(records) = answer { records } else { Vec::new() })
     }
 
     /// Has `node` record that this client deletes the keys with a prefix, for `haystackctl`.
@@ -319,7 +319,7 @@ impl Connection {
     /// As [`read_actions`](Self::read_actions).
     #[doc(hidden)]
     pub fn deletes_prefix(&mut self, node: NodeId, prefix: Bytes) -> Result<AdminReply, Error> {
-        self.driver().admin(|client, now, deadline| client.submit_deletes_prefix(now, node, prefix, deadline))
+        self.driver().admin(AdminTarget::Node(node), Control::DeletesPrefix(prefix))
     }
 
     /// Makes a node load its quarantined replicas, which [`AdminRequest::Recover`] can then use for two minutes. The
@@ -329,7 +329,7 @@ impl Connection {
     /// # Errors
     /// As [`admin`](Self::admin).
     pub fn read_quarantine(&mut self, target: AdminTarget) -> Result<AdminReply, Error> {
-        self.driver().admin(|client, now, deadline| client.submit_read_quarantine(now, target, deadline))
+        self.driver().admin(target, Control::ReadQuarantine)
     }
 
     /// Returns the partition map, waiting for a node to send it if necessary.
@@ -354,7 +354,7 @@ impl Connection {
     /// [`Error::Busy`] if too many results are waiting to be collected with [`completion`](Self::completion),
     /// [`Error::Usage`] if the operation is invalid.
     pub fn submit(&mut self, operation: Operation) -> Result<OpId, Error> {
-        self.driver().submit(operation, 0)
+        self.submit_request(operation.into())
     }
 
     /// Like [`submit`](Self::submit), but sends the first attempt to the node at position `via`, which forwards it if
@@ -363,7 +363,7 @@ impl Connection {
     /// # Errors
     /// As [`submit`](Self::submit).
     pub fn submit_via(&mut self, operation: Operation, via: u16) -> Result<OpId, Error> {
-        self.driver().submit(operation, via)
+        self.driver().submit(operation.into(), via)
     }
 
     /// Waits up to `wait` for an operation started by [`submit`](Self::submit) to complete. Returns `None` if no
@@ -380,50 +380,16 @@ impl Connection {
     /// # Errors
     /// As [`submit`](Self::submit).
     pub fn submit_admin(&mut self, target: AdminTarget, request: AdminRequest) -> Result<OpId, Error> {
-        self.driver().start(|client, now, deadline| client.submit_admin(now, target, request, deadline))
+        self.submit_request(Request::admin(target, request))
     }
 
-    /// Starts a [question for diagnosis](crate::core::Client::submit_inspection).
+    /// Like [`submit`](Self::submit), for any request.
     ///
     /// # Errors
     /// As [`submit`](Self::submit).
     #[doc(hidden)]
-    pub fn submit_inspection(
-        &mut self,
-        via: AdminTarget,
-        node: NodeId,
-        question: Question,
-    ) -> Result<OpId, Error> {
-        self.driver()
-            .start(|client, now, deadline| client.submit_inspection(now, via, node, question, deadline))
-    }
-
-    /// Waits for the next result of [`submit_inspection`](Self::submit_inspection). Returns `None` once no operation is in
-    /// flight.
-    ///
-    /// # Errors
-    /// [`Error::Io`] if the socket fails.
-    #[doc(hidden)]
-    pub fn inspection(&mut self) -> Result<Option<Inspected>, Error> {
-        self.driver().inspection()
-    }
-
-    /// Like [`submit`](Self::submit), for a [`data::Request`] such as a transaction or query.
-    ///
-    /// # Errors
-    /// As [`submit`](Self::submit).
-    #[doc(hidden)]
-    pub fn submit_data(&mut self, request: data::Request) -> Result<OpId, Error> {
-        self.driver().submit_data(request)
-    }
-
-    /// Like [`completion`](Self::completion), for a request started by [`submit_data`](Self::submit_data).
-    ///
-    /// # Errors
-    /// [`Error::Io`] if the socket fails.
-    #[doc(hidden)]
-    pub fn data_completion(&mut self, wait: Duration) -> Result<Option<data::Completion>, Error> {
-        self.driver().data_completion(wait)
+    pub fn submit_request(&mut self, request: Request) -> Result<OpId, Error> {
+        self.driver().submit(request, 0)
     }
 
     /// Executes operations concurrently, up to the configured limits, and returns their results in input order. They

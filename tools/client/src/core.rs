@@ -4,6 +4,6 @@
 
 #[doc(inline)]
 pub use haystack_client_core::{
-    AdminTarget, Answer, AnswerTime, Client, Completion, Config, DOWNLOAD_LIMIT, Inspected, Limits,
-    OPERATIONS_LIMIT, OpId, Operation, Stats, Timeouts, data,
+    AdminTarget, Answer, AnswerTime, Client, Completion, Config, DOWNLOAD_LIMIT, Limits, OPERATIONS_LIMIT,
+    OpId, Operation, Stats, Timeouts, data,
 };

@@ -24,7 +24,8 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::Maintenance;
 
 use crate::blocking::{CasOutcome, Deleted, Page, StaleRead, answer, own};
-use crate::core::{AdminTarget, Answer, Operation, data};
+use crate::core::data::{self, Form, Request};
+use crate::core::{AdminTarget, Answer, Operation};
 use crate::options::Options;
 use shared::Shared;
 use thread::{Output, Work};
@@ -131,17 +132,17 @@ impl Client {
 
     /// Reads a key, linearizably.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>, ClientError> {
-        self.plain(Operation::get(own(key)), answer::read).await
+        self.answered(Operation::get(own(key)), answer::read).await
     }
 
     /// Reads a key from any replica. The result may be stale and reports its staleness.
     pub async fn get_stale(&self, key: impl AsRef<[u8]>) -> Result<StaleRead, ClientError> {
-        self.plain(Operation::Get { key: own(key), stale: true }, answer::stale).await
+        self.answered(Operation::Get { key: own(key), stale: true }, answer::stale).await
     }
 
     /// Sets a key, removes its expiry, and returns its new version.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Version, ClientError> {
-        self.plain(Operation::put(own(key), own(value)), answer::written).await
+        self.answered(Operation::put(own(key), own(value)), answer::written).await
     }
 
     /// Sets a key that expires after `ttl`, and returns its new version. A time to live is rounded up to milliseconds,
@@ -162,7 +163,7 @@ impl Client {
         expect: Expect,
         value: impl AsRef<[u8]>,
     ) -> Result<CasOutcome, ClientError> {
-        self.plain(Operation::cas(own(key), expect, own(value)), answer::compared).await
+        self.answered(Operation::cas(own(key), expect, own(value)), answer::compared).await
     }
 
     /// Like [`cas`](Self::cas), for a value that expires after `ttl`. It needs the rights to read and to write.
@@ -188,7 +189,7 @@ impl Client {
 
     /// Deletes a key and returns its previous version, if any.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Deleted, ClientError> {
-        self.plain(Operation::delete(own(key)), answer::deleted).await
+        self.answered(Operation::delete(own(key)), answer::deleted).await
     }
 
     /// Returns when a key expires.
@@ -228,17 +229,12 @@ impl Client {
     /// exceeds a limit, and the counter errors of [`incr`](Self::incr). These additional errors leave all keys
     /// unchanged.
     pub async fn txn(&self, txn: Txn) -> Result<TxnOutcome, ClientError> {
-        let excess = data::check(&txn.0, &self.shared.limits).err();
-        if excess.is_some() {
+        if data::check(&txn.0, &self.shared.limits).is_err() {
             check_large(&txn.0, &self.shared.limits)?;
         }
-        match (self.call(Work::Data(data::Request::Transaction(txn.0))).await, excess) {
-            (Ok(Output::Data(data::Answer::Executed { at, verdict })), _) => TxnOutcome::new(at, verdict),
-            // The cluster has no large commits.
-            (Err(ClientError::Request(error)), Some(excess)) if error == excess.into_error() => {
-                Err(excess.into())
-            }
-            (other, _) => Err(ClientError::unexpected(other?)),
+        match self.answered(txn.0, Ok).await? {
+            Answer::Executed { at, verdict } => TxnOutcome::new(at, verdict),
+            other => Err(ClientError::unexpected(other)),
         }
     }
 
@@ -248,12 +244,12 @@ impl Client {
     /// # Errors
     /// If the request fails; the outcome then remains unknown.
     pub async fn resolve(&self, ticket: &Ticket) -> Result<Resolution, ClientError> {
-        match self.call(Work::Data(data::Request::Resolve(ticket.clone()))).await? {
-            Output::Data(data::Answer::Executed { at, verdict }) => {
+        match self.answered(Request::Resolve(ticket.clone(), Form::Transaction), Ok).await? {
+            Answer::Executed { at, verdict } => {
                 Ok(TxnOutcome::new(at, verdict).map_or(Resolution::NeverApplies, Resolution::Applied))
             }
-            Output::Data(data::Answer::NeverApplies) => Ok(Resolution::NeverApplies),
-            Output::Data(data::Answer::Expired) => Ok(Resolution::Expired),
+            Answer::NeverApplies => Ok(Resolution::NeverApplies),
+            Answer::Expired => Ok(Resolution::Expired),
             other => Err(ClientError::unexpected(other)),
         }
     }
@@ -266,7 +262,7 @@ impl Client {
         after: Option<Bytes>,
         limit: u32,
     ) -> Result<Page, ClientError> {
-        self.plain(Operation::Scan { slots, after, limit }, answer::page).await
+        self.answered(Operation::Scan { slots, after, limit }, answer::page).await
     }
 
     /// Returns the partition map.
@@ -287,7 +283,7 @@ impl Client {
 
     /// Sends an admin request to `target`.
     pub async fn admin(&self, target: AdminTarget, request: AdminRequest) -> Result<AdminReply, ClientError> {
-        self.answered(Work::Admin(target, request), answer::admin).await
+        self.answered(Request::admin(target, request), answer::admin).await
     }
 
     /// Sends a maintenance request to `target`, once.
@@ -296,7 +292,7 @@ impl Client {
         target: AdminTarget,
         request: Maintenance,
     ) -> Result<AdminReply, ClientError> {
-        self.answered(Work::Maintain(target, request), answer::admin).await
+        self.answered(Request::admin(target, request), answer::admin).await
     }
 
     async fn single(&self, op: Op) -> Result<OpResult, ClientError> {
@@ -304,13 +300,9 @@ impl Client {
         outcome.results.pop().ok_or_else(|| ClientError::unexpected(outcome))
     }
 
-    async fn plain<T>(&self, operation: Operation, parse: Parse<T>) -> Result<T, ClientError> {
-        self.answered(Work::Plain(operation), parse).await
-    }
-
-    async fn answered<T>(&self, work: Work, parse: Parse<T>) -> Result<T, ClientError> {
-        match self.call(work).await? {
-            Output::Plain(answer) => Ok(parse(answer)?),
+    async fn answered<T>(&self, request: impl Into<Request>, parse: Parse<T>) -> Result<T, ClientError> {
+        match self.call(Work::Request(request.into())).await? {
+            Output::Answer(answer) => Ok(parse(answer)?),
             other => Err(ClientError::unexpected(other)),
         }
     }

@@ -72,7 +72,7 @@
 //!
 //! # Collections of the Redis port
 //!
-//! `get` and watches show a hash, list or other collection as an empty value, and `scan` is refused as `Forbidden` if its
+//! `get` and watches show a hash, list or other collection as an empty value, and `scan` is refused as `Collection` if its
 //! page holds one. A listing with values ends with `ClientError::Collection`, unless you set
 //! `ListOptions::with_collections`.
 //!

@@ -21,9 +21,9 @@ pub(crate) fn claimed_queues(
 
 /// Sends a request and waits for its answer. Late answers to abandoned requests are skipped.
 pub(crate) fn ask(connection: &mut Connection, request: Request) -> Result<Answer, Error> {
-    let op = connection.submit_data(request)?;
+    let op = connection.submit_request(request)?;
     loop {
-        if let Some(completion) = connection.data_completion(connection.timeout())?
+        if let Some(completion) = connection.completion(connection.timeout())?
             && completion.op == op
         {
             return completion.outcome;

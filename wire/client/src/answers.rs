@@ -2,59 +2,23 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::arena;
 use haystack_wire::ids::SessionId;
 use haystack_wire::message::backup::BackupReply;
-use haystack_wire::message::client::{Effect, Outcome, Refusal, Versioned};
-use haystack_wire::message::data::{Decision, Item, OpResult, Verdict};
-use haystack_wire::message::forward::reply_in;
+use haystack_wire::message::client::Outcome;
+use haystack_wire::message::data::Decision;
 use haystack_wire::message::large::LargeReply;
-use haystack_wire::unlisted_variant;
 
 use crate::calls::{decode_decision, take_response};
 use crate::coordinator::Phase;
-use crate::data;
+use crate::data::{Answer, Form, Request, copied};
 use crate::error::{Error, Ticket};
-use crate::forward::answer_in;
 use crate::groups::Groups;
 use crate::large::committed;
-use crate::operation::{Answer, Operation};
 use crate::ops::{Entry, State};
 use crate::stats::Stats;
 use crate::step::{Backoff, Step};
-use crate::work::{Data, Work};
-
-/// Copies a value out of the receive buffer, which a caller that keeps the value would otherwise pin.
-fn detached(found: &Versioned) -> Versioned {
-    Versioned { value: arena::detached(&found.value), version: found.version }
-}
-
-fn detached_effect(effect: &Effect) -> Effect {
-    match effect {
-        Effect::Mismatch { actual } => Effect::Mismatch { actual: actual.as_ref().map(detached) },
-        other => other.clone(),
-    }
-}
-
-/// Converts a plain write's effect into the verdict that the equivalent transaction would have.
-fn verdict_of(effect: &Effect) -> Verdict {
-    match effect {
-        Effect::Written => Verdict::Then(vec![OpResult::Done { previous: None }]),
-        Effect::Deleted { previous } => Verdict::Then(vec![OpResult::Done { previous: *previous }]),
-        Effect::Mismatch { actual } => {
-            let item = |found: &Versioned| Item {
-                value: arena::detached(&found.value),
-                version: found.version,
-                ttl_ms: None,
-                date: None,
-            };
-            Verdict::Otherwise(vec![OpResult::Got(actual.as_ref().map(item))])
-        }
-        _ => unlisted_variant(),
-    }
-}
+use crate::work::Work;
 
 /// An attempt that has been answered, and the sessions that its answer may end.
 pub(super) struct Answered<'a> {
@@ -65,123 +29,99 @@ pub(super) struct Answered<'a> {
 }
 
 impl Answered<'_> {
-    /// Handles the answer to an [`Operation`], an `Open` or a `Close`.
+    /// Handles the answer. `retry` is the configured timeout of an attempt.
     #[inline]
-    pub(super) fn on_plain(mut self, outcome: &mut Outcome) -> Step {
+    pub(super) fn on_answer(mut self, now: Instant, outcome: &mut Outcome, retry: Duration) -> Step {
         self.discount_fence(outcome);
-        let op = &*self.entry.op;
+        let op = &mut *self.entry.op;
         Step::Answer(match (&op.work, outcome) {
+            (Work::Request(write @ (Request::Write(_) | Request::Flush(_) | Request::Add(_))), outcome) => {
+                let form = write.form();
+                return self.on_write(form, outcome);
+            }
+            (&Work::Request(Request::Resolve(Ticket { session, .. }, form)), outcome) => {
+                return self.on_resolved(session, form, outcome);
+            }
+            (Work::Commit(_), outcome) => return self.on_home(outcome),
+            (Work::Large(_), outcome) => return self.on_large_decision(now, outcome),
+            (Work::Forward(_), outcome) => return self.on_forward(now, outcome, retry),
             (Work::Open, Outcome::Opened { session }) => return Step::Opened(*session),
-            (Work::Close, Outcome::SessionExpired) => Answer::Expired,
-            // The reply is cached, so it is the same whichever attempt was applied.
-            (Work::User(Operation::Write(_) | Operation::Resolve(_)), Outcome::Applied { at, effect }) => {
-                Answer::Applied { at: *at, effect: detached_effect(effect) }
+            (Work::Close | Work::Fence(..), Outcome::SessionExpired) => Answer::Expired,
+            (Work::Request(Request::Get { .. }), Outcome::Read { at, found }) => {
+                Answer::Read { at: *at, found: found.as_ref().map(copied) }
             }
-            (Work::User(Operation::Write(_)), Outcome::NeverApplies | Outcome::SessionExpired)
-                if op.is_void(self.attempt) =>
-            {
-                return Step::Late;
+            (Work::Request(Request::Get { stale: true, .. }), Outcome::Stale { view, at, age_ms, found }) => {
+                Answer::Stale { view: *view, at: *at, age_ms: *age_ms, found: found.as_ref().map(copied) }
             }
-            (Work::User(Operation::Write(_)), Outcome::NeverApplies) => return self.on_write_fenced(),
-            (Work::User(Operation::Write(_)), Outcome::SessionExpired) => return self.on_write_expired(),
-            (Work::User(Operation::Resolve(_)), Outcome::NeverApplies) => Answer::NeverApplies,
-            (Work::User(Operation::Resolve(ticket)), Outcome::SessionExpired) => {
-                if ticket.session.group == op.group {
-                    self.groups.drop_session(ticket.session);
-                }
-                Answer::Expired
-            }
-            // The ticket has turned out to belong to a transaction or a forwarded command.
-            (Work::User(Operation::Resolve(ticket)), Outcome::Executed { at, decision }) => {
-                let effect = match resolved_verdict(ticket.session, decision, self.groups) {
-                    Some(Verdict::Then(_)) => Effect::Written,
-                    Some(Verdict::Otherwise(_) | Verdict::Failed(_)) => Effect::Mismatch { actual: None },
-                    None if reply_in(decision).is_some() => Effect::Written,
-                    None => return Step::Malformed,
-                };
-                Answer::Applied { at: *at, effect }
-            }
-            (Work::User(Operation::Get { .. }), Outcome::Read { at, found }) => {
-                Answer::Read { at: *at, found: found.as_ref().map(detached) }
-            }
-            (Work::User(Operation::Get { stale: true, .. }), Outcome::Stale { view, at, age_ms, found }) => {
-                Answer::Stale { view: *view, at: *at, age_ms: *age_ms, found: found.as_ref().map(detached) }
-            }
-            (Work::User(Operation::Scan { .. }), Outcome::Page { at, pairs, more }) => {
+            (Work::Request(Request::Scan { .. }), Outcome::Page { at, pairs, more }) => {
                 Answer::Page { at: *at, pairs: core::mem::take(pairs), more: *more }
+            }
+            (Work::Part(_), Outcome::Response(response)) => {
+                // Only the other attempts of a `Prepare` can still take locks that the client does not know of.
+                op.end_attempt(self.attempt);
+                Answer::Response(take_response(response))
+            }
+            (
+                Work::Request(Request::Query(_) | Request::Keys(_) | Request::Track(_) | Request::Scope(_))
+                | Work::Release(_),
+                Outcome::Response(response),
+            ) => Answer::Response(take_response(response)),
+            (Work::Request(Request::Backup(_)), Outcome::Backup(reply)) => {
+                Answer::Backup(core::mem::replace(reply, Box::new(BackupReply::Done)))
             }
             _ => return Step::Malformed,
         })
     }
 
-    /// Handles the answer to a call or query. `retry` is the configured timeout of an attempt.
+    /// Handles the reply to a write that consists of one call.
     #[inline]
-    pub(super) fn on_data(mut self, now: Instant, outcome: &mut Outcome, retry: Duration) -> Step {
-        self.discount_fence(outcome);
-        let op = &mut *self.entry.op;
-        if matches!((op.work.data(), &*outcome), (Some(Data::Part(_)), Outcome::Response(_))) {
-            // Only the other attempts of a `Prepare` can still take locks that the client does not know of.
-            op.end_attempt(self.attempt);
+    fn on_write(&mut self, form: Form, outcome: &Outcome) -> Step {
+        match outcome {
+            Outcome::NeverApplies | Outcome::SessionExpired if self.entry.op.is_void(self.attempt) => {
+                Step::Late
+            }
+            Outcome::NeverApplies => self.on_write_fenced(),
+            // Only the users of a plain write are told that their session has expired before it.
+            Outcome::SessionExpired => self.on_write_expired(form != Form::Plain),
+            // The reply is cached, so it is the same whichever attempt was applied.
+            _ => form.answer(outcome).map_or(Step::Malformed, Step::Answer),
         }
-        let answer = match (op.work.data(), outcome) {
-            (Some(Data::Fence(..)), Outcome::SessionExpired) => Some(data::Answer::Expired),
-            (Some(Data::Forward(_)), outcome) => return self.on_forward(now, outcome, retry),
-            (Some(Data::Large(_)), outcome) => return self.on_large_decision(now, outcome),
-            (Some(Data::Transaction(_)), outcome) => return self.on_home(outcome),
-            (
-                Some(
-                    Data::Query(_)
-                    | Data::Turn(_)
-                    | Data::Release(_)
-                    | Data::Part(_)
-                    | Data::Track(_)
-                    | Data::Scope(_),
-                ),
-                Outcome::Response(response),
-            ) => Some(data::Answer::Response(take_response(response))),
-            (Some(Data::Backup(_)), Outcome::Backup(reply)) => {
-                Some(data::Answer::Backup(core::mem::replace(reply, Box::new(BackupReply::Done))))
-            }
-            (Some(Data::Resolve(_)), Outcome::Applied { at, effect }) => {
-                Some(data::Answer::Executed { at: *at, verdict: verdict_of(effect) })
-            }
-            (Some(&Data::Resolve(Ticket { session, .. })), Outcome::Executed { at, decision }) => {
-                op.executed_at = at.index;
-                answer_in(decision).or_else(|| {
-                    resolved_verdict(session, decision, self.groups)
-                        .map(|verdict| data::Answer::Executed { at: *at, verdict })
-                })
-            }
-            (Some(Data::Resolve(_)), Outcome::NeverApplies) => Some(data::Answer::NeverApplies),
-            (Some(&Data::Resolve(Ticket { session, .. })), Outcome::SessionExpired) => {
-                if session.group == op.group {
-                    self.groups.drop_session(session);
-                }
-                Some(data::Answer::Expired)
-            }
-            _ => None,
+    }
+
+    /// Handles the reply to the `Resolve` of a write in this session.
+    fn on_resolved(&mut self, session: SessionId, form: Form, outcome: &Outcome) -> Step {
+        let (answer, ends_session) = match outcome {
+            Outcome::NeverApplies => (Some(Answer::NeverApplies), false),
+            Outcome::SessionExpired => (Some(Answer::Expired), session.group == self.entry.op.group),
+            // A later write would acknowledge the decision while other partitions may still need its updates.
+            Outcome::Executed { decision, .. } => (form.answer(outcome), Decision::has_updates(decision)),
+            _ => (form.answer(outcome), false),
         };
-        answer.map_or(Step::Malformed, Step::DataAnswer)
+        if ends_session {
+            self.groups.drop_session(session);
+        }
+        answer.map_or(Step::Malformed, Step::Answer)
     }
 
     /// Handles the home partition's reply to a try of a transaction.
     fn on_home(&mut self, outcome: &mut Outcome) -> Step {
         let group = self.entry.op.group;
-        let Some(coordinator) = self.entry.op.coordinator() else { return Step::Wait };
+        let op = &mut *self.entry.op;
+        let Work::Commit(coordinator) = &mut op.work else { return Step::Wait };
         match (&coordinator.phase, outcome) {
             (Phase::Reading(keys), Outcome::Response(response)) => coordinator
                 .evaluate(keys, group, take_response(response))
-                .map_or(Step::Malformed, Step::DataAnswer),
+                .map_or(Step::Malformed, Step::Answer),
             (Phase::Executing, Outcome::Executed { at, decision }) => match decode_decision(decision) {
                 Some(decision) if coordinator.participants.is_some() => {
                     Step::Decided(*at, Box::new(decision))
                 }
                 Some(Decision { verdict, .. }) => {
-                    Step::DataAnswer(data::Answer::Executed { at: *at, verdict })
+                    Step::Answer(coordinator.commit.form().of_verdict(*at, verdict))
                 }
                 None => Step::Malformed,
             },
-            (Phase::Executing, Outcome::NeverApplies) => coordinator.on_fenced(),
+            (Phase::Executing, Outcome::NeverApplies) => coordinator.on_fenced(op.fenced_for.take()),
             (Phase::Executing, Outcome::SessionExpired) => match self.end_session() {
                 // The cached decision is gone with the session, so nothing can tell what an unanswered attempt did.
                 Some((ticket, true)) if ticket.session.group == group => {
@@ -209,9 +149,9 @@ impl Answered<'_> {
                 }
                 if op.is_last(self.attempt) { Step::BackOff(Backoff::Overloaded) } else { Step::Wait }
             }
-            Outcome::Executed { at, .. } => Step::DataAnswer(committed(*at)),
+            Outcome::Executed { at, .. } => Step::Answer(committed(*at)),
             Outcome::NeverApplies => Step::Fail(Error::NeverApplied),
-            Outcome::SessionExpired => self.on_write_expired(),
+            Outcome::SessionExpired => self.on_write_expired(false),
             _ => Step::Malformed,
         }
     }
@@ -219,11 +159,10 @@ impl Answered<'_> {
     fn on_forward(&mut self, now: Instant, outcome: &Outcome, retry: Duration) -> Step {
         let op = &mut *self.entry.op;
         match outcome {
-            Outcome::Executed { at, decision } => {
-                op.executed_at = at.index;
-                answer_in(decision).map_or(Step::Malformed, Step::DataAnswer)
+            Outcome::Executed { .. } => {
+                Form::Transaction.answer(outcome).map_or(Step::Malformed, Step::Answer)
             }
-            Outcome::NeverApplies => Step::DataAnswer(data::Answer::NeverApplies),
+            Outcome::NeverApplies => Step::Answer(Answer::NeverApplies),
             // Inquiries continue at the initial rate, so a failover is noticed as quickly however long the wait was.
             Outcome::Held if op.is_last(self.attempt) && matches!(op.state, State::Sent(_)) => {
                 op.silences = 0;
@@ -247,23 +186,20 @@ impl Answered<'_> {
         }
     }
 
+    /// Handles `SessionExpired`. With `may_renumber`, a write that is certain not to have applied goes on in a new session.
     #[cold]
-    fn on_write_expired(&mut self) -> Step {
+    fn on_write_expired(&mut self, may_renumber: bool) -> Step {
         let Some((ticket, maybe_applied)) = self.end_session() else { return Step::Wait };
-        if ticket.session.group != self.entry.op.group {
-            // The old group has probably opened the session too late for this one to inherit it in the split. If the write
-            // was never appended, a new sequence number cannot apply it twice. Otherwise a fence tells.
-            return match (maybe_applied, &self.entry.op.work) {
-                (false, _) => {
-                    self.entry.op.is_fencing = false;
-                    Step::Renumber
-                }
-                (true, Work::User(_)) => self.fence_after_split(ticket),
-                // A large commit sends no fences, so its caller must resolve the ticket.
-                (true, _) => Step::Fail(Error::Unknown(ticket)),
-            };
+        // If so, the old group has probably opened the session too late for this one to inherit it in the split.
+        let has_moved = ticket.session.group != self.entry.op.group;
+        match (maybe_applied, has_moved) {
+            // The write was never appended, so a new sequence number cannot apply it twice.
+            (false, _) if has_moved || may_renumber => Step::Renumber,
+            (true, true) if self.entry.op.work.may_be_fenced() => self.fence_after_split(ticket),
+            // A large commit sends no fences, so its caller must resolve the ticket.
+            (true, true) => Step::Fail(Error::Unknown(ticket)),
+            _ => Step::Fail(Error::SessionExpired { ticket, maybe_applied }),
         }
-        Step::Fail(Error::SessionExpired { ticket, maybe_applied })
     }
 
     /// A group cannot rule out a write in the session of a younger group: that may have been split off from it, and have applied
@@ -298,11 +234,10 @@ impl Answered<'_> {
     fn on_write_fenced(&mut self) -> Step {
         let op = &mut *self.entry.op;
         let has_moved = op.session.is_some_and(|(session, _)| session.group != op.group);
-        match (op.is_fencing, has_moved) {
-            (true, true) if op.void_attempts() => Step::Renumber,
-            (true, false) => Step::Fail(Error::Refused(Refusal::Full)),
-            _ => Step::Fail(Error::NeverApplied),
+        if op.is_fencing && has_moved && op.void_attempts() {
+            return Step::Renumber;
         }
+        Step::Fail(op.fenced_for.take().map_or(Error::NeverApplied, Error::Refused))
     }
 
     /// Handles `SessionExpired`, which shows that this attempt was not applied. Returns the ticket, and whether another
@@ -318,14 +253,4 @@ impl Answered<'_> {
         }
         Some((ticket, op.may_be_appended()))
     }
-}
-
-/// Decodes the verdict in a reply to `Resolve`. If the decision has updates for other partitions, abandons the
-/// session: a later write would acknowledge the decision while those partitions may still need it.
-fn resolved_verdict(session: SessionId, decision: &Bytes, groups: &mut Groups) -> Option<Verdict> {
-    let Decision { updates, verdict } = decode_decision(decision)?;
-    if !updates.is_empty() {
-        groups.drop_session(session);
-    }
-    Some(verdict)
 }

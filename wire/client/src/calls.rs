@@ -1,4 +1,4 @@
-//! Checks, sizes and decodes the calls and queries.
+//! Checks and sizes requests, and decodes their answers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,19 +7,24 @@ use bytes::Bytes;
 use haystack_wire::arena::detached;
 use haystack_wire::codec::{Decode as _, Encode as _, Reader, encode_whole};
 use haystack_wire::ids::{SessionId, Slot};
+use haystack_wire::message::addition::Addition;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::chain::{PREDECESSORS_MAX, Predecessor};
-use haystack_wire::message::client::Command;
+use haystack_wire::message::chain::PREDECESSORS_MAX;
+use haystack_wire::message::client::{Command, Expect, VALUE_LIMIT, Write};
 use haystack_wire::message::data::{
     Decision, EventKind, Failure, KEYS_MAX, Query, Response, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED,
     Verdict, Wanted,
 };
-use haystack_wire::message::forward::{PAYLOAD_BYTES_MAX, RECEIPT_BYTES_MAX, RECEIPTS_MAX, Receipt};
+use haystack_wire::message::forward::{PAYLOAD_BYTES_MAX, RECEIPT_BYTES_MAX, RECEIPTS_MAX};
 use haystack_wire::message::turn::Guard;
 use haystack_wire::slot::slot_of;
 
 use crate::config::Limits;
-use crate::data::{self, Absences, Answer, EXECUTE_OVERHEAD, Invalid, Request};
+use crate::data::{self, Absences, Answer, Commit, EXECUTE_OVERHEAD, Invalid, Request};
+use crate::error::{Ticket, Usage};
+
+/// Bytes of a message that are reserved for everything but keys and values.
+const MESSAGE_ROOM: usize = 256;
 
 /// A generous estimate of how long a partition works on a request, counted in whole thousands of its `operations`.
 pub(super) fn work_time(operations: usize) -> Duration {
@@ -77,33 +82,33 @@ pub(super) fn distinct_keys(transaction: &Transaction) -> Vec<Wanted> {
     keys.into_iter().map(|(key, needs_value)| Wanted { key: key.clone(), needs_value }).collect()
 }
 
-pub(super) fn rider_bytes(receipts: &[Receipt], after: &[Predecessor]) -> usize {
-    receipts.iter().map(Receipt::encoded_len).chain(after.iter().map(Predecessor::encoded_len)).sum()
-}
-
 impl Request {
     /// The bytes of keys and values that count towards the limit.
-    #[doc(hidden)]
+    #[inline]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Transaction(transaction)
-            | Self::Commit(transaction, _)
-            | Self::Guarded(transaction, ..) => transaction.encoded_len(),
-            Self::CommitFor(transaction, _, receipts) => {
-                transaction.encoded_len() + rider_bytes(receipts, &[])
-            }
-            Self::CommitWith(transaction, _, riders) => {
-                transaction.encoded_len()
-                    + rider_bytes(riders.receipts.as_deref().unwrap_or_default(), &riders.after)
-            }
-            Self::Forward { key, payload } => key.len() + payload.len(),
-            Self::Resolve(ticket) => ticket.key.len(),
-            Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
-            Self::Turn(request) => request.keys().map(Bytes::len).sum(),
-            Self::Backup(_) | Self::Track(_) | Self::Scope(_) => 0,
-            Self::Scoped(scoped) => scoped.commit.transaction.encoded_len(),
+            Self::Get { key, .. } => key.len(),
+            Self::Write(write) => write.key().len() + values_of(write).iter().sum::<usize>(),
+            Self::Scan { after, .. } => after.as_ref().map_or(0, Bytes::len),
+            Self::Commit(commit) => commit.bytes(),
             Self::Large(commit) => commit.transaction.encoded_len(),
+            Self::Add(addition) => addition.encoded_len(),
+            Self::Forward { key, payload } => key.len() + payload.len(),
+            Self::Resolve(ticket, _) => ticket.key.len(),
+            Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
+            Self::Keys(request) => request.keys().map(Bytes::len).sum(),
+            Self::Flush(_) | Self::Track(_) | Self::Scope(_) | Self::Backup(_) | Self::Admin(..) => 0,
         }
+    }
+}
+
+/// The lengths of the value that a write sets, and of the value that it expects.
+#[inline]
+const fn values_of(write: &Write) -> [usize; 2] {
+    match write {
+        Write::Cas { value, expect: Expect::Value(old), .. } => [value.len(), old.len()],
+        Write::Put { value, .. } | Write::Cas { value, .. } => [value.len(), 0],
+        _ => [0; 2],
     }
 }
 
@@ -127,55 +132,69 @@ const fn check_size(bytes: usize, limit: usize) -> Result<(), Invalid> {
     if bytes > limit { Err(Invalid::TooLarge { bytes, limit }) } else { Ok(()) }
 }
 
-fn check_riders(
-    transaction: &Transaction,
-    receipts: &[Receipt],
-    after: &[Predecessor],
-    limits: &Limits,
-) -> Result<(), Invalid> {
+fn check_commit(commit: &Commit, limits: &Limits) -> Result<(), Invalid> {
+    let Commit { transaction, receipts, after, .. } = commit;
+    data::check(transaction, limits)?;
+    if !commit.names_others() {
+        return Ok(());
+    }
     if receipts.len() > RECEIPTS_MAX {
         return Err(Invalid::TooManyReceipts { count: receipts.len(), limit: RECEIPTS_MAX });
     }
     if after.len() > PREDECESSORS_MAX {
         return Err(Invalid::TooManyPredecessors { count: after.len(), limit: PREDECESSORS_MAX });
     }
-    data::check(transaction, limits)?;
     check_size(receipts.iter().map(|receipt| receipt.reply.len()).sum(), RECEIPT_BYTES_MAX)?;
-    check_size(
-        transaction.encoded_len() + rider_bytes(receipts, after),
-        TRANSACTION_BYTES_MAX - EXECUTE_OVERHEAD,
-    )
+    check_size(commit.bytes(), TRANSACTION_BYTES_MAX - EXECUTE_OVERHEAD)
 }
 
-pub(super) fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
-    // Many long keys can make a query too large for a daemon to decode.
-    if matches!(request, Request::Query(_) | Request::Turn(_)) && request.bytes() > TRANSACTION_BYTES_MAX {
-        return Err(Invalid::TooLarge { bytes: request.bytes(), limit: TRANSACTION_BYTES_MAX });
+/// Checks a write against the limits, and against the size of one message.
+#[inline]
+fn check_write(write: &Write, limits: &Limits, message_bytes: usize) -> Result<(), Usage> {
+    let check_value =
+        |bytes, limit| if bytes > limit { Err(Usage::ValueTooLong { bytes, limit }) } else { Ok(()) };
+    data::check_key(write.key(), limits)?;
+    let room = message_bytes.saturating_sub(MESSAGE_ROOM + write.key().len());
+    let [new, old] = values_of(write);
+    check_value(new.max(old), limits.value.min(VALUE_LIMIT).min(room))?;
+    check_value(new + old, room)
+}
+
+/// Checks a query of these keys. Many long keys can make it too large for a daemon to decode.
+fn check_keys<'k>(keys: impl Iterator<Item = &'k Bytes>, limits: &Limits) -> Result<(), Invalid> {
+    let mut count = 0;
+    let mut bytes = 0;
+    for key in keys {
+        data::check_key(key, limits)?;
+        count += 1;
+        bytes += key.len();
     }
+    check_size(bytes, TRANSACTION_BYTES_MAX)?;
+    if count > KEYS_MAX { Err(Invalid::TooManyKeys { count, limit: KEYS_MAX }) } else { Ok(()) }
+}
+
+#[inline]
+pub(super) fn check(request: &Request, limits: &Limits, message_bytes: usize) -> Result<(), Invalid> {
     match request {
-        Request::Transaction(transaction)
-        | Request::Commit(transaction, _)
-        | Request::Guarded(transaction, ..) => data::check(transaction, limits),
-        Request::CommitFor(transaction, _, receipts) => check_riders(transaction, receipts, &[], limits),
-        Request::CommitWith(transaction, _, riders) => {
-            check_riders(transaction, riders.receipts.as_deref().unwrap_or_default(), &riders.after, limits)
-        }
+        Request::Write(write) => Ok(check_write(write, limits, message_bytes)?),
+        Request::Get { key, .. }
+        | Request::Scan { after: Some(key), .. }
+        | Request::Add(Addition { key, .. })
+        | Request::Resolve(Ticket { key, .. }, _) => Ok(data::check_key(key, limits)?),
+        Request::Commit(commit) => check_commit(commit, limits),
+        Request::Large(commit) => data::check_items(&commit.transaction, limits),
         Request::Forward { key, payload } => {
             data::check_key(key, limits)?;
             check_size(payload.len(), PAYLOAD_BYTES_MAX)
         }
-        Request::Resolve(ticket) => Ok(data::check_key(&ticket.key, limits)?),
-        Request::Query(Query::Read { keys } | Query::Observe { keys }) if keys.len() > KEYS_MAX => {
-            Err(Invalid::TooManyKeys { count: keys.len(), limit: KEYS_MAX })
-        }
-        Request::Query(query) => Ok(keys_of(query).try_for_each(|key| data::check_key(key, limits))?),
-        Request::Turn(request) => match request.keys().count() {
-            count if count > KEYS_MAX => Err(Invalid::TooManyKeys { count, limit: KEYS_MAX }),
-            _ => Ok(request.keys().try_for_each(|key| data::check_key(key, limits))?),
-        },
-        Request::Large(commit) => data::check_items(&commit.transaction, limits),
-        Request::Scoped(scoped) => data::check_items(&scoped.commit.transaction, limits),
-        Request::Backup(_) | Request::Track(_) | Request::Scope(_) => Ok(()),
+        Request::Query(query) => check_keys(keys_of(query), limits),
+        Request::Keys(request) => check_keys(request.keys(), limits),
+        Request::Scan { .. }
+        | Request::Flush(_)
+        | Request::Track(_)
+        | Request::Scope(_)
+        | Request::Backup(_)
+        | Request::Admin(..) => Ok(()),
     }
 }
 

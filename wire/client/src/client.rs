@@ -11,32 +11,25 @@ mod sending;
 
 use std::net::SocketAddr;
 
-use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::codec::Encode as _;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Boot, GroupId, LinkEnd, NodeId, SessionId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::level::Level;
 use haystack_wire::link::{Endpoint, EndpointConfig, LinkStats, Transmit};
-use haystack_wire::message::actions::ActionRecord;
-use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::client::COMMAND_LIMIT;
-use haystack_wire::message::data::{Expiry, Query, Transaction, UNCOMMITTED};
+use haystack_wire::message::data::{Expiry, Transaction};
 use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::inspection::Question;
-use haystack_wire::message::maintenance::Maintenance;
-use haystack_wire::message::shared::{Change, Reading};
-use haystack_wire::message::splitting::SplitSetting;
 use haystack_wire::rng::Rng;
 use haystack_wire::seal::SealError;
 use haystack_wire::time::{earliest, nap};
 
 use crate::calls;
+use crate::completion::{Completion, OpId};
 use crate::config::Config;
 use crate::conflict::ClusterConflict;
-use crate::data::{self, Invalid, Request};
+use crate::data::{Invalid, Request};
 use crate::download::Downloads;
 use crate::error::{Error, Usage, Wait};
 use crate::finish::Finishes;
@@ -44,7 +37,6 @@ use crate::groups::{CLOSE_TIMEOUT, Groups};
 use crate::key::Key;
 use crate::large::PartSize;
 use crate::ledger::Ledger;
-use crate::operation::{AdminTarget, Completion, Inspected, OpId, Operation};
 use crate::ops::{Bound, Op, Ops};
 use crate::oversized::{Oversized, check_edits};
 use crate::retry::Retries;
@@ -53,7 +45,7 @@ use crate::selection::Selection;
 use crate::servers::Servers;
 use crate::stats::{AnswerTime, Stats};
 use crate::transactions::Transactions;
-use crate::work::{Control, Data, Work};
+use crate::work::Work;
 
 /// A client of the store, without I/O.
 ///
@@ -61,14 +53,12 @@ use crate::work::{Control, Data, Work};
 ///
 /// There are four kinds of methods:
 /// - *getters*, which change nothing;
-/// - *commands*: [`submit`](Self::submit), [`submit_data`](Self::submit_data), [`submit_admin`](Self::submit_admin),
-///   [`submit_maintenance`](Self::submit_maintenance), [`close_sessions`](Self::close_sessions), [`close`](Self::close);
+/// - *commands*: [`submit`](Self::submit), [`close_sessions`](Self::close_sessions), [`close`](Self::close);
 /// - *inputs*: [`handle_datagram`](Self::handle_datagram) for each datagram received, and
 ///   [`handle_timeout`](Self::handle_timeout) at the time that [`poll_timeout`](Self::poll_timeout) returns (extra
 ///   calls are harmless);
-/// - *outputs*: call [`poll_transmit`](Self::poll_transmit), [`poll_completion`](Self::poll_completion) and
-///   [`poll_data_completion`](Self::poll_data_completion) until each returns `None`, then sleep until the time that
-///   [`poll_wakeup`](Self::poll_wakeup) returns.
+/// - *outputs*: call [`poll_transmit`](Self::poll_transmit) and [`poll_completion`](Self::poll_completion) until each
+///   returns `None`, then sleep until the time that [`poll_wakeup`](Self::poll_wakeup) returns.
 ///
 /// The driver may issue any number of commands and inputs before it drains the outputs. Operations submitted together
 /// are then sent in [batches](haystack_wire::batch). The `now` arguments must never decrease.
@@ -150,13 +140,19 @@ impl Client {
         })
     }
 
-    /// Begins an operation.
+    /// Begins a request.
     ///
     /// # Errors
-    /// [`Error::Usage`] if the operation is invalid. [`Error::Busy`] if the limits are reached: collect completions
-    /// first.
-    pub fn submit(&mut self, now: Instant, operation: Operation, deadline: Instant) -> Result<OpId, Error> {
-        self.submit_via(now, operation, 0, deadline)
+    /// [`Error::Usage`] or [`Error::Invalid`] if the request is invalid. [`Error::Busy`] if the limits are reached: collect
+    /// completions first. The request is then not sent.
+    #[inline]
+    pub fn submit(
+        &mut self,
+        now: Instant,
+        request: impl Into<Request>,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        self.submit_via(now, request.into(), 0, deadline)
     }
 
     /// Like [`submit`](Self::submit), but the first attempt goes to the node at position `via`: 0 is the leader,
@@ -167,148 +163,41 @@ impl Client {
     pub fn submit_via(
         &mut self,
         now: Instant,
-        operation: Operation,
+        mut request: Request,
         via: u16,
         deadline: Instant,
     ) -> Result<OpId, Error> {
-        if let Err(usage) = operation.check(&self.ledger.limits, self.message_bytes) {
-            let (Operation::Write(write), true) = (operation, self.oversized.is_allowed) else {
-                return Err(usage.into());
-            };
-            return self.submit_oversized(now, Transaction::of_write(write, Expiry::Never), true, deadline);
-        }
-        let mut op = Op::new(Work::User(operation), deadline, GroupId::DIRECTORY);
-        op.turns = via.into();
-        self.admit(now, op)
-    }
-
-    /// Begins a [`Request`]. [`poll_data_completion`](Self::poll_data_completion) returns
-    /// its result. It counts towards the same limits as operations begun by [`submit`](Self::submit).
-    ///
-    /// # Errors
-    /// As for [`submit`](Self::submit); the request is then not sent. Errors from [`data::check`] other than [`Usage`]
-    /// errors are reported as [`Error::Invalid`].
-    pub fn submit_data(&mut self, now: Instant, request: Request, deadline: Instant) -> Result<OpId, Error> {
-        self.submit_data_as(now, request, false, deadline)
-    }
-
-    /// Like [`submit_data`](Self::submit_data). With `is_overwrite`, the request is a transaction whose conditions ensure
-    /// that none of its edits grows a collection. Full partitions other than its home, which cannot see that, then admit it.
-    ///
-    /// # Errors
-    /// As for [`submit_data`](Self::submit_data).
-    pub fn submit_data_as(
-        &mut self,
-        now: Instant,
-        mut request: Request,
-        is_overwrite: bool,
-        deadline: Instant,
-    ) -> Result<OpId, Error> {
-        let checked = calls::check(&request, &self.ledger.limits);
-        if let Request::Transaction(transaction) = &mut request
-            && self.oversized.is_allowed
-            && checked.and_then(|()| check_edits(transaction)).is_err()
-        {
-            return self.submit_oversized(now, core::mem::take(transaction), false, deadline);
+        let checked = calls::check(&request, &self.ledger.limits, self.message_bytes);
+        let mut bound = None;
+        match &mut request {
+            Request::Write(write) if checked.is_err() && self.oversized.is_allowed => {
+                let transaction = Transaction::of_write(write.clone(), Expiry::Never);
+                return self.submit_oversized(now, transaction, true, deadline);
+            }
+            Request::Commit(commit)
+                if self.oversized.is_allowed
+                    && commit.is_bare()
+                    && checked.and_then(|()| check_edits(&commit.transaction)).is_err() =>
+            {
+                return self.submit_oversized(now, core::mem::take(&mut commit.transaction), false, deadline);
+            }
+            query @ (Request::Query(_) | Request::Track(_) | Request::Scope(_)) => {
+                self.retries.has_watched |= !query.wait().is_zero();
+                // A query may contain a log position that is meaningless in any other cluster.
+                bound = self.map().map(|map| Bound::any_history(map.cluster));
+            }
+            _ => {}
         }
         checked.map_err(Invalid::into_error)?;
-        let is_query = matches!(request, Request::Query(_) | Request::Track(_) | Request::Scope(_));
-        self.retries.has_watched |=
-            matches!(request, Request::Query(Query::Watch { .. } | Query::Wait { .. }) | Request::Track(_));
-        let data = Data::new(request, self.oversized.part_size, deadline.saturating_since(now))?;
-        // Bind a query to the current cluster, since it may contain a log position that is meaningless in any other.
-        let bound = self.map().filter(|_| is_query).map(|map| Bound::any_history(map.cluster));
-        let mut op = Op::of_data(data, deadline, bound);
-        if is_overwrite && let Some(coordinator) = op.coordinator() {
-            coordinator.is_overwrite = true;
-        }
-        if let Some(verdict) = op.coordinator().and_then(|coordinator| coordinator.verdict_without_keys()) {
-            // Receipts that are never sent do not count against the limits.
-            op.bytes = op.coordinator().map_or(0, |coordinator| coordinator.transaction.encoded_len());
+        let work = Work::new(request, self.oversized.part_size, deadline.saturating_since(now))?;
+        let mut op = Op::unrouted(work, deadline, bound);
+        op.turns = via.into();
+        if let Some(answer) = op.coordinator().and_then(|coordinator| coordinator.answer_without_keys()) {
             let key = self.ledger.register(op, &mut self.ops, &mut self.stats)?;
-            self.complete_data(now, key, Ok(data::Answer::Executed { at: UNCOMMITTED, verdict }));
+            self.complete(now, key, Ok(answer));
             return Ok(key.id());
         }
         self.admit(now, op)
-    }
-
-    /// Begins an admin request. If the daemon does not answer, a read-only request is retried on another one that
-    /// `target` allows.
-    ///
-    /// # Errors
-    /// [`Error::Busy`] as in [`submit`](Self::submit).
-    pub fn submit_admin(
-        &mut self,
-        now: Instant,
-        target: AdminTarget,
-        request: AdminRequest,
-        deadline: Instant,
-    ) -> Result<OpId, Error> {
-        self.admit(now, Op::of_control(target, Control::Admin(request), deadline))
-    }
-
-    /// Begins a maintenance request. It is sent once, and answered with [`Answer::Admin`](crate::Answer::Admin).
-    ///
-    /// # Errors
-    /// [`Error::Busy`] as in [`submit`](Self::submit).
-    pub fn submit_maintenance(
-        &mut self,
-        now: Instant,
-        target: AdminTarget,
-        request: Maintenance,
-        deadline: Instant,
-    ) -> Result<OpId, Error> {
-        self.admit(now, Op::of_control(target, Control::Maintain(request), deadline))
-    }
-
-    /// Begins a change of a setting for automatic splits or read leases, which is answered with [`Answer::Admin`](crate::Answer::Admin).
-    ///
-    /// # Errors
-    /// [`Error::Busy`] as in [`submit`](Self::submit).
-    pub fn submit_set_splitting(
-        &mut self,
-        now: Instant,
-        target: AdminTarget,
-        setting: SplitSetting,
-        deadline: Instant,
-    ) -> Result<OpId, Error> {
-        self.admit(now, Op::of_control(target, Control::SetMode(setting), deadline))
-    }
-
-    /// Begins a change of the shared configuration. It is sent once, and answered with [`Answer::Admin`](crate::Answer::Admin).
-    ///
-    /// # Errors
-    /// [`Error::Busy`] as in [`submit`](Self::submit).
-    #[doc(hidden)]
-    pub fn submit_configure(
-        &mut self,
-        now: Instant,
-        target: AdminTarget,
-        change: Change,
-        deadline: Instant,
-    ) -> Result<OpId, Error> {
-        self.admit(now, Op::of_control(target, Control::Configure(Box::new(change)), deadline))
-    }
-
-    /// Begins a request for a daemon's configuration. Once it is answered with `Done`,
-    /// [`take_reading`](Self::take_reading) has the result.
-    ///
-    /// # Errors
-    /// [`Error::Busy`] as in [`submit`](Self::submit).
-    #[doc(hidden)]
-    pub fn submit_read_config(
-        &mut self,
-        now: Instant,
-        target: AdminTarget,
-        deadline: Instant,
-    ) -> Result<OpId, Error> {
-        self.admit(now, Op::of_control(target, Control::ReadConfig, deadline))
-    }
-
-    /// Returns the latest result of [`submit_read_config`](Self::submit_read_config).
-    #[doc(hidden)]
-    pub fn take_reading(&mut self) -> Option<Reading> {
-        self.ledger.reading.take().map(|reading| *reading)
     }
 
     /// The details of the latest status from `node`. There are none once its link has ended.
@@ -316,71 +205,6 @@ impl Client {
     pub fn details_of(&self, node: NodeId) -> Option<Details> {
         let (_, server) = self.servers.attached().rfind(|(_, server)| server.node == node)?;
         server.details.as_deref().cloned()
-    }
-
-    /// Begins a request for the actions from number `from` on, to a daemon that sends [details](Self::details_of). Once it is
-    /// answered with `Done`, [`take_actions`](Self::take_actions) has the result.
-    ///
-    /// # Errors
-    /// [`Error::Busy`] as in [`submit`](Self::submit).
-    #[doc(hidden)]
-    pub fn submit_read_actions(
-        &mut self,
-        now: Instant,
-        node: NodeId,
-        from: u64,
-        deadline: Instant,
-    ) -> Result<OpId, Error> {
-        self.admit(now, Op::of_control(AdminTarget::Node(node), Control::ReadActions(from), deadline))
-    }
-
-    /// Returns the latest result of [`submit_read_actions`](Self::submit_read_actions).
-    #[doc(hidden)]
-    pub fn take_actions(&mut self) -> Vec<ActionRecord> {
-        core::mem::take(&mut self.ledger.actions)
-    }
-
-    /// Tells a daemon that sends [details](Self::details_of) that this client is about to delete the keys with a prefix.
-    ///
-    /// # Errors
-    /// [`Error::Busy`] as in [`submit`](Self::submit).
-    #[doc(hidden)]
-    pub fn submit_deletes_prefix(
-        &mut self,
-        now: Instant,
-        node: NodeId,
-        prefix: Bytes,
-        deadline: Instant,
-    ) -> Result<OpId, Error> {
-        self.admit(now, Op::of_control(AdminTarget::Node(node), Control::DeletesPrefix(prefix), deadline))
-    }
-
-    /// Begins a request for a daemon's quarantine, which is answered with [`Answer::Admin`](crate::Answer::Admin).
-    ///
-    /// # Errors
-    /// [`Error::Busy`] as in [`submit`](Self::submit).
-    pub fn submit_read_quarantine(
-        &mut self,
-        now: Instant,
-        target: AdminTarget,
-        deadline: Instant,
-    ) -> Result<OpId, Error> {
-        self.admit(now, Op::of_control(target, Control::ReadQuarantine, deadline))
-    }
-
-    /// Asks `node` a question, by way of the daemon `via`. It is sent once.
-    ///
-    /// # Errors
-    /// [`Error::Busy`] as in [`submit`](Self::submit).
-    pub fn submit_inspection(
-        &mut self,
-        now: Instant,
-        via: AdminTarget,
-        node: NodeId,
-        question: Question,
-        deadline: Instant,
-    ) -> Result<OpId, Error> {
-        self.admit(now, Op::of_control(via, Control::Inspect(node, Box::new(question)), deadline))
     }
 
     /// The session and the sequence number of a pending transaction's first try, once it has them.
@@ -401,20 +225,10 @@ impl Client {
         self.ledger.poll()
     }
 
-    /// Returns the next result of a request begun by [`submit_data`](Self::submit_data).
-    pub fn poll_data_completion(&mut self) -> Option<data::Completion> {
-        self.ledger.poll_data()
-    }
-
-    /// Returns the next [`Request::CommitFor`] across partitions that has committed with the verdict `Then`. Its
+    /// Returns the next [optimistic](crate::data::Commit::is_optimistic) commit across partitions that has committed with the verdict `Then`. Its
     /// completion follows when its keys are unlocked. An operation is not returned after its completion was collected.
     pub fn poll_decided(&mut self) -> Option<OpId> {
         self.ledger.decided.pop_front()
-    }
-
-    /// Returns the next result of [`submit_inspection`](Self::submit_inspection).
-    pub fn poll_inspection(&mut self) -> Option<Inspected> {
-        self.ledger.inspected.pop_front()
     }
 
     /// Processes a received datagram, decrypting it in place.
@@ -530,7 +344,7 @@ impl Client {
         self.update_selection(now);
     }
 
-    /// Makes writes and [transactions](data::Request::Transaction) that exceed one log entry run as large commits, instead of
+    /// Makes writes and transactions that exceed one log entry run as large commits, instead of
     /// failing. The drivers of `haystack-client` do this.
     pub const fn allow_large_writes(&mut self) {
         self.oversized.is_allowed = true;
@@ -564,13 +378,7 @@ impl Client {
         self.groups.leader(group)
     }
 
-    /// Whether the limits allow an operation now, in addition to those under way.
-    pub fn has_room(&self, operation: &Operation) -> bool {
-        self.has_room_for(operation.bytes())
-    }
-
-    /// Like [`has_room`](Self::has_room), for an operation of this size.
-    #[doc(hidden)]
+    /// Whether the limits allow a request of this size now, in addition to those under way.
     pub const fn has_room_for(&self, bytes: usize) -> bool {
         self.ledger.has_room_for(bytes)
     }

@@ -47,40 +47,30 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::codec::{Encode as _, encode_whole};
+use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::chain::Predecessor;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{
-    Call, Failure, Observed, OpResult, Query, Response, TRANSACTION_BYTES_MAX, Test, Transaction, Verdict,
+    Call, Failure, Observed, Query, Response, TRANSACTION_BYTES_MAX, Test, Transaction, UNCOMMITTED, Verdict,
     Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::forward::Receipt;
-use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
+use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::turn::Envelope;
 use haystack_wire::slot::slot_of;
 
-use crate::calls::{TOO_LARGE, distinct_keys, fence, guard, rider_bytes, span, work_time};
-use crate::data::{Absences, Answer, Substitute};
+use crate::calls::{TOO_LARGE, distinct_keys, guard, single, span, work_time};
+use crate::completion::OpId;
+use crate::data::{Answer, Commit};
 use crate::error::Error;
-use crate::operation::OpId;
 use crate::participants::Participants;
 use crate::step::Step;
 
 #[derive(Debug)]
 pub(super) struct Coordinator {
-    pub(super) transaction: Transaction,
-    pub(super) options: CommitOptions,
-    pub(super) absences: Absences,
-    /// Whether the caller knows that no edit grows its collection.
-    pub(super) is_overwrite: bool,
-    /// `None` unless the request is a `CommitFor`, or like one.
-    receipts: Option<Vec<Receipt>>,
-    after: Vec<Predecessor>,
-    /// If set, this is sent instead, and the transaction only routes it.
-    pub(super) substitute: Option<Box<Substitute>>,
-    /// The encoded length of the transaction and its receipts.
+    pub(super) commit: Commit,
+    /// The encoded length of the commit.
     pub(super) bytes: usize,
     /// The slot range that spans all of the transaction's keys.
     pub(super) slots: SlotRange,
@@ -98,8 +88,6 @@ pub(super) struct Coordinator {
     /// The number of earlier tries that were fenced or nearly ran out of time. Each doubles the timeout (patience) of the
     /// locks.
     pub(super) slow_tries: u32,
-    /// The final refusal of an `Execute`, which becomes the result if fencing shows that no other attempt applied.
-    pub(super) refusal: Option<Refusal>,
 }
 
 #[derive(Debug)]
@@ -131,19 +119,11 @@ pub(super) enum Locks {
 }
 
 impl Coordinator {
-    pub(super) fn new(transaction: Transaction, options: CommitOptions, absences: Absences) -> Self {
-        let slots = span(transaction.keys().map(|(key, _)| slot_of(key)));
-        let slots = slots.unwrap_or(SlotRange { first: Slot(0), last: Slot(0) });
-        let bytes = transaction.encoded_len();
+    pub(super) fn new(commit: Commit) -> Self {
+        let slots = span(commit.transaction.keys().map(|(key, _)| slot_of(key))).unwrap_or(single(Slot(0)));
         Self {
-            transaction,
-            options: CommitOptions { is_immediate: false, ..options },
-            absences,
-            is_overwrite: false,
-            receipts: None,
-            after: Vec::new(),
-            substitute: None,
-            bytes,
+            bytes: commit.bytes(),
+            commit,
             slots,
             local: slots,
             phase: Phase::New,
@@ -151,49 +131,24 @@ impl Coordinator {
             participant_count: 0,
             id: None,
             slow_tries: 0,
-            refusal: None,
         }
     }
 
-    pub(super) fn with(self, receipts: Option<Vec<Receipt>>, after: Vec<Predecessor>) -> Self {
-        Self {
-            bytes: self.bytes + rider_bytes(receipts.as_deref().unwrap_or_default(), &after),
-            receipts,
-            after,
-            ..self
-        }
-    }
-
-    /// Whether only an `ExecuteFor` can carry the transaction.
-    fn has_riders(&self) -> bool {
-        !self.receipts().is_empty() || !self.after.is_empty()
-    }
-
-    /// The verdict of a transaction without keys, which is never sent.
+    /// The answer to a transaction without keys, which is never sent.
     #[inline]
-    pub(super) fn verdict_without_keys(&self) -> Option<Verdict> {
-        if self.transaction.keys().next().is_some() {
-            return None;
-        }
-        // There is no home that could use a receipt.
-        let unusable: Vec<_> = (0..self.receipts().len() as i64).map(OpResult::Number).collect();
-        Some(if unusable.is_empty() { Verdict::Then(Vec::new()) } else { Verdict::Otherwise(unusable) })
-    }
-
-    fn receipts(&self) -> &[Receipt] {
-        self.receipts.as_deref().unwrap_or_default()
+    pub(super) fn answer_without_keys(&self) -> Option<Answer> {
+        self.commit.transaction.keys().next().is_none().then(|| match self.commit.receipts.len() {
+            0 => Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(Vec::new()) },
+            // There is no home that could use a receipt.
+            count => Answer::Unusable((0..count).collect()),
+        })
     }
 
     /// The extra time to wait for the answer, if there are very many keys.
     pub(super) fn work_time(&self) -> Duration {
-        let Transaction { conditions, then, otherwise } = &self.transaction;
+        let Transaction { conditions, then, otherwise } = &self.commit.transaction;
         let rows = then.iter().map(|op| op.action.edited_rows());
         work_time(conditions.len() + then.len() + otherwise.len() + rows.sum::<usize>())
-    }
-
-    /// Whether the caller would rather read again than wait for a participant's key.
-    pub(super) const fn is_optimistic(&self) -> bool {
-        self.receipts.is_some()
     }
 
     pub(super) const fn is_new(&self) -> bool {
@@ -212,65 +167,38 @@ impl Coordinator {
             Err(Error::Refused(Refusal::TooLarge { limit })) => *limit == TRANSACTION_BYTES_MAX as u64,
             _ => false,
         };
-        is_too_large
-            && !self.is_reading()
-            && self.receipts.is_none()
-            && self.substitute.is_none()
-            && self.after.is_empty()
-            && self.absences.is_empty()
-            && self.options == CommitOptions::default()
+        is_too_large && !self.is_reading() && self.commit.is_bare()
     }
 
     /// The key by which the transaction's ticket is routed to its home partition.
     pub(super) fn home_key(&self) -> Bytes {
-        self.transaction.home().map(|(key, _)| key.clone()).unwrap_or_default()
+        self.commit.transaction.home().map(|(key, _)| key.clone()).unwrap_or_default()
     }
 
     /// Encodes the command for the transaction's next attempt.
-    pub(super) fn encode(
-        &mut self,
-        session: Option<(SessionId, u64)>,
-        ack_below: u64,
-        is_fencing: bool,
-    ) -> Bytes {
+    pub(super) fn encode(&mut self, session: Option<(SessionId, u64)>, ack_below: u64) -> Bytes {
+        let commit = &mut self.commit;
+        let conditions = &commit.transaction.conditions;
         let Some((session, seq)) = session else {
-            let keys = distinct_keys(&self.transaction);
+            let keys = distinct_keys(&commit.transaction);
             // Only the answer to an `Observe` tells a collection from an empty string.
-            let tests_empty =
-                self.transaction.conditions.iter().any(|it| it.test == Test::Value(Bytes::new()));
+            let tests_empty = conditions.iter().any(|it| it.test == Test::Value(Bytes::new()));
             return encode_whole(&if tests_empty { Query::Observe { keys } } else { Query::Read { keys } });
         };
-        if is_fencing {
-            // The fence and the `Execute` go through one log, so the first of them decides the try.
-            return fence(session, seq, &self.home_key());
-        }
-        if let Some(substitute) = self.substitute.as_deref().cloned() {
-            return encode_whole(&match substitute {
-                Substitute::Flush(flush) => Call::Flush { session, seq, ack_below, flush },
-                Substitute::Add(addition) => Call::Add { session, seq, ack_below, addition },
-            });
-        }
         let remote = self.participants.as_ref().map_or_else(Vec::new, |all| all.remote());
-        let guard = guard(&self.absences, self.local, self.transaction.conditions.iter().map(|it| &it.key));
+        let guard = guard(&commit.absences, self.local, conditions.iter().map(|it| &it.key));
         // Move the transaction into the command and back, because cloning it would slow down increments.
-        let transaction = core::mem::take(&mut self.transaction);
-        let call = if self.has_riders() {
-            let after = self.after.clone();
-            Call::ExecuteFor {
-                after,
-                receipts: self.receipts().to_vec(),
-                session,
-                seq,
-                ack_below,
-                transaction,
-                remote,
-            }
+        let transaction = core::mem::take(&mut commit.transaction);
+        let call = if commit.names_others() {
+            let after = commit.after.clone();
+            let receipts = commit.receipts.clone();
+            Call::ExecuteFor { after, receipts, session, seq, ack_below, transaction, remote }
         } else {
             Call::Execute { session, seq, ack_below, transaction, remote }
         };
-        let bytes = Envelope::encode_guarded(guard.as_ref(), self.options, &call);
+        let bytes = Envelope::encode_guarded(guard.as_ref(), commit.options, &call);
         if let Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. } = call {
-            self.transaction = transaction;
+            commit.transaction = transaction;
         }
         bytes
     }
@@ -279,8 +207,8 @@ impl Coordinator {
     pub(super) fn fit(&mut self, fits: bool, may_be_appended: bool) -> Fit {
         match self.phase {
             // One read of one partition is atomic, so it needs neither locks nor a sequence number.
-            Phase::New if fits && self.transaction.is_read_only() && !self.has_riders() => {
-                self.phase = Phase::Reading(distinct_keys(&self.transaction));
+            Phase::New if fits && !self.commit.writes() => {
+                self.phase = Phase::Reading(distinct_keys(&self.commit.transaction));
                 Fit::Send
             }
             // A split has moved local keys away. An unanswered `Execute` may have been applied before it, so the try
@@ -291,9 +219,10 @@ impl Coordinator {
         }
     }
 
-    /// Handles a fence, by this client or by a participant's recovery. The try can never apply after it.
-    pub(super) fn on_fenced(&mut self) -> Step {
-        if let Some(refusal) = self.refusal.take() {
+    /// Handles a fence, by this client or by a participant's recovery. The try can never apply after it. `cause` is
+    /// the refusal that has led to the fence, if any.
+    pub(super) fn on_fenced(&mut self, cause: Option<Refusal>) -> Step {
+        if let Some(refusal) = cause {
             // End like a try that has sent no `Execute`, which releases the locks.
             self.phase = Phase::New;
             return Step::Fail(Error::Refused(refusal));
@@ -334,11 +263,11 @@ impl Coordinator {
     }
 
     /// Gives up the transaction's turn, if it has one. Returns a `Release` for each of its partitions.
-    pub(super) fn end_turn(&mut self, map: Option<&PartitionMap>) -> Vec<TurnRequest> {
-        let (Some(turn), Some(map)) = (self.options.turn.take(), map) else { return Vec::new() };
+    pub(super) fn end_turn(&mut self, map: Option<&PartitionMap>) -> Vec<KeyRequest> {
+        let (Some(turn), Some(map)) = (self.commit.options.turn.take(), map) else { return Vec::new() };
         let keys: BTreeMap<_, _> =
-            self.transaction.keys().map(|(key, _)| (map.group_of(slot_of(key)), key)).collect();
-        keys.into_values().map(|key| TurnRequest::Release { turn, key: key.clone() }).collect()
+            self.commit.transaction.keys().map(|(key, _)| (map.group_of(slot_of(key)), key)).collect();
+        keys.into_values().map(|key| KeyRequest::Release { turn, key: key.clone() }).collect()
     }
 
     /// Evaluates a transaction that only reads, given the response for `keys`. Returns `None` for an invalid response.
@@ -357,7 +286,7 @@ impl Coordinator {
             |key: &Bytes| excerpts.binary_search_by_key(&position(key), |it| Some(it.key as usize)).is_ok();
         (items.len() == keys.len()).then(|| Answer::Executed {
             at: Version { group, index },
-            verdict: self.transaction.evaluate_typed(read, is_collection).0,
+            verdict: self.commit.transaction.evaluate_typed(read, is_collection).0,
         })
     }
 }

@@ -1,14 +1,16 @@
-//! Expiry, transactions, prefixes, watches and named locks, without I/O (docs/internals/partitions.md#transactions).
+//! Requests, and the listings, watches, locks and backups that consist of them.
 //!
-//! [`Client::submit_data`](super::Client::submit_data) runs one [`Request`]. [`Lister`], [`Watcher`], [`Lease`] and
+//! [`Client::submit`](super::Client::submit) runs one [`Request`]. [`Lister`], [`Watcher`], [`Lease`] and
 //! [`Backup`] are *tasks*: state machines that need many requests. A driver runs each of them in the same way:
 //!
 //! 1. Once the client has a map, call `poll_request` until it returns `None`. Submit each request with a deadline of the
 //!    usual timeout plus [`Request::wait`].
-//! 2. Pass each outcome to `handle_outcome` with the request's tag. An error from `submit_data` is an outcome too.
+//! 2. Pass each outcome to `handle_outcome` with the request's tag. An error from `submit` is an outcome too.
 //! 3. Take the task's output. Go back to step 1 after every outcome, after taking output, and at `poll_timeout`.
 
 mod backup;
+mod control;
+mod form;
 mod lease;
 mod lister;
 mod request;
@@ -17,12 +19,15 @@ mod token;
 mod watcher;
 
 pub use backup::{Backup, BackupError, BackupOutput};
+pub use control::{AdminTarget, Control};
+pub use form::Form;
+pub(crate) use form::copied;
 pub use lease::{LEASE_TTL_MIN, Lease, LeaseState};
 pub use lister::Lister;
-pub use request::{
-    Absences, Answer, Completion, Invalid, LargeCommit, Request, Riders, ScopedCommit, Substitute, check,
-};
+pub use request::{Absences, Commit, Invalid, LargeCommit, Request, check};
 pub(crate) use request::{EXECUTE_OVERHEAD, check_items, check_key};
 pub use task::{Tag, TaskError};
 pub use token::{InvalidToken, ResumeToken};
 pub use watcher::Watcher;
+
+pub use crate::completion::Answer;

@@ -18,19 +18,19 @@ use haystack_wire::codec::VARINT_MAX;
 use haystack_wire::ids::{GroupId, HistoryId};
 use haystack_wire::link::{Endpoint, LinkId};
 use haystack_wire::message::ClientMessage;
-use haystack_wire::message::client::{Outcome, Request};
+use haystack_wire::message::client::{self, Outcome};
 use haystack_wire::message::data::{Query, Response};
 use haystack_wire::message::download::{
     DOWNLOAD_LIMIT, DownloadReply, DownloadRequest, LONG_VALUE, Layout, Outline, Token,
 };
 
+use crate::data::Request;
 use crate::error::Error;
 use crate::key::Key;
-use crate::operation::Operation;
 use crate::ops::{Op, Ops, State, Wrapping};
 use crate::stats::Stats;
 use crate::step::{Backoff, Step};
-use crate::work::{Data, Work};
+use crate::work::Work;
 
 /// The most pieces in flight for all downloads together. Other replies wait behind them on their link.
 const WINDOW: usize = 8;
@@ -97,7 +97,7 @@ pub(super) struct Io<'a> {
 
 impl Io<'_> {
     fn send(&mut self, Source { link, group, history, .. }: Source, request: &DownloadRequest) {
-        let request = Request { id: PIECE_ID, group, history, body: request.to_body() };
+        let request = client::Request { id: PIECE_ID, group, history, body: request.to_body() };
         // If the link refuses it, the download stalls, or the node drops it as idle.
         self.stats.blocked +=
             u64::from(self.endpoint.send_batched(link, &ClientMessage::Request(request)).is_err());
@@ -126,15 +126,14 @@ impl Downloads {
 
     /// The most bytes that an operation may download.
     const fn limit_of(&self, work: &Work) -> usize {
-        match (work, work.data()) {
-            (Work::User(Operation::Get { .. }), _)
-            | (_, Some(Data::Query(Query::Read { .. } | Query::Observe { .. }) | Data::Turn(_))) => {
-                self.limit
-            }
-            (_, Some(Data::Transaction(coordinator))) if coordinator.is_reading() => self.limit,
-            (Work::User(Operation::Scan { .. }), _) | (_, Some(Data::Query(_) | Data::Backup(_))) => {
-                DOWNLOAD_LIMIT
-            }
+        match work {
+            Work::Request(
+                Request::Get { .. }
+                | Request::Keys(_)
+                | Request::Query(Query::Read { .. } | Query::Observe { .. }),
+            ) => self.limit,
+            Work::Commit(coordinator) if coordinator.is_reading() => self.limit,
+            Work::Request(Request::Scan { .. } | Request::Query(_) | Request::Backup(_)) => DOWNLOAD_LIMIT,
             _ => 0,
         }
     }
@@ -329,10 +328,9 @@ impl Downloads {
 
 /// The answer with which an operation ends if it cannot download.
 fn too_large(op: &Op) -> Outcome {
-    match op.work.data() {
-        Some(
-            Data::Query(Query::Read { .. } | Query::Observe { .. }) | Data::Turn(_) | Data::Transaction(_),
-        ) => Response::TooLarge.into(),
+    match op.work {
+        Work::Request(Request::Query(Query::Read { .. } | Query::Observe { .. }) | Request::Keys(_))
+        | Work::Commit(_) => Response::TooLarge.into(),
         _ => Outcome::Refused(LONG_VALUE),
     }
 }

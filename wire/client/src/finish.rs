@@ -11,7 +11,8 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{Call, Response, TransactionId, Update};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::turn::{CommitOptions, TurnRequest};
+use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::turn::CommitOptions;
 use haystack_wire::slot::slot_of;
 
 use crate::calls::decode_decision;
@@ -22,7 +23,7 @@ use crate::key::Key;
 use crate::ops::{Bound, Op, Ops};
 use crate::participants::{Part, Participants};
 use crate::step::Step;
-use crate::work::{Data, Work};
+use crate::work::Work;
 
 /// The minimum time for which a `Finish` is retried, even past its transaction's deadline. After that, the servers
 /// finish the transaction.
@@ -188,13 +189,13 @@ impl Finishes {
             participants.finishing += 1;
         }
         // Let the `Finish` apply in any history, since a partition may still hold the locks after a forced recovery.
-        ops.insert(Op::of_data(Data::Part(part), deadline, Some(Bound::any_history(cluster))))
+        ops.insert(Op::unrouted(Work::Part(Box::new(part)), deadline, Some(Bound::any_history(cluster))))
     }
 
     /// Adds the operation that ends a turn. A turn whose `Release` is skipped or lost times out.
-    pub(super) fn start_release(&mut self, now: Instant, release: TurnRequest, ops: &mut Ops) -> Key {
+    pub(super) fn start_release(&mut self, now: Instant, release: KeyRequest, ops: &mut Ops) -> Key {
         self.in_flight += 1;
-        ops.insert(Op::of_data(Data::Release(release), now + FINISH_GRACE, None))
+        ops.insert(Op::unrouted(Work::Release(release), now + FINISH_GRACE, None))
     }
 
     /// Handles a `Finish` that has left the table. Returns the calls that replace it after a split, and the try that
@@ -205,10 +206,10 @@ impl Finishes {
         outcome: &Result<Answer, Error>,
         map: Option<&PartitionMap>,
     ) -> Option<(Batch, Option<Key>, usize)> {
-        let Op { work: Work::Data(data), deadline, bound: Some(Bound { cluster, .. }), .. } = op else {
+        let Op { work: Work::Part(part), deadline, bound: Some(Bound { cluster, .. }), .. } = op else {
             return None;
         };
-        let Data::Part(Part { parent, call: Call::Finish { id, updates, unchanged }, .. }) = *data else {
+        let Part { parent, call: Call::Finish { id, updates, unchanged }, .. } = *part else {
             return None;
         };
         self.in_flight -= 1;
@@ -254,7 +255,7 @@ impl Finishes {
         let id = (ticket.session, ticket.seq);
         let deadline = now + participants.patience().max(FINISH_GRACE);
         // The caller was told that the outcome is unknown, so either result of the fence is allowed.
-        let key = ops.insert(Op::of_data(Data::Fence(ticket, participants), deadline, bound));
+        let key = ops.insert(Op::unrouted(Work::Fence(ticket, participants), deadline, bound));
         self.fences.insert(id, key);
         self.in_flight += 1;
         Some(key)
@@ -297,7 +298,7 @@ pub(super) fn on_ended(key: Key, applied: usize, ops: &mut Ops) -> Step {
     participants.unapplied -= applied;
     participants.finishing -= 1;
     match phase {
-        Phase::Finishing(answer) if participants.finishing == 0 => Step::DataAnswer(Answer::clone(answer)),
+        Phase::Finishing(answer) if participants.finishing == 0 => Step::Answer(Answer::clone(answer)),
         _ => Step::Wait,
     }
 }

@@ -19,11 +19,8 @@
 //! outcome, the node proposes a fence and answers `Abandoned`.
 
 use bytes::Bytes;
-use haystack_wire::arena::detached;
 use haystack_wire::ids::SessionId;
-use haystack_wire::message::forward::{ForwardRequest, reply_in};
-
-use crate::data::Answer;
+use haystack_wire::message::forward::ForwardRequest;
 
 #[derive(Debug, Default)]
 pub(super) struct Forward {
@@ -50,9 +47,4 @@ impl Forward {
         let payload = (!may_be_held).then(|| self.payload.clone());
         ForwardRequest { session, seq, ack_below, key: self.key.clone(), payload }.to_command()
     }
-}
-
-/// The answer in a decision's bytes, if they are the reply to a forwarded command.
-pub(super) fn answer_in(decision: &Bytes) -> Option<Answer> {
-    reply_in(decision).map(|reply| Answer::Forwarded(detached(&reply)))
 }

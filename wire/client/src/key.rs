@@ -1,6 +1,6 @@
 //! The keys of the table of operations, and the IDs that derive from them.
 
-use crate::operation::OpId;
+use crate::completion::OpId;
 
 /// Bits of a request ID that hold the table index.
 pub(super) const PLACE_BITS: u32 = 20;

@@ -35,7 +35,7 @@ use haystack_wire::message::turn::{CommitOptions, Envelope};
 use haystack_wire::slot::slot_of;
 
 use crate::calls::{single, span};
-use crate::data::{Answer, LargeCommit, ScopedCommit};
+use crate::data::{Answer, LargeCommit};
 use crate::error::{Error, Usage};
 use crate::key::Key;
 use crate::step::{Backoff, Step};
@@ -142,8 +142,9 @@ pub(super) enum Progress {
 }
 
 impl Run {
-    pub(super) fn new(commit: LargeCommit, limit: PartSize, patience: Duration) -> Result<Self, Error> {
+    pub(super) fn new(mut commit: LargeCommit, limit: PartSize, patience: Duration) -> Result<Self, Error> {
         let is_draining = commit.is_draining;
+        let (turn, checks) = commit.turn.take().unzip();
         let (parts, home_key) = parts::plan(commit, limit).ok_or_else(|| {
             let rule =
                 "a large commit needs a key, and allows each key one condition on its version and one write";
@@ -155,19 +156,14 @@ impl Run {
             home_key,
             limit,
             is_draining,
-            turn: None,
-            checks: Vec::new(),
+            turn,
+            checks: checks.unwrap_or_default(),
             bytes,
             patience,
             furthest: 0,
             advanced_at: Instant::ZERO,
             attempt: Attempt::default(),
         })
-    }
-
-    pub(super) fn in_turn(scoped: ScopedCommit, limit: PartSize, patience: Duration) -> Result<Self, Error> {
-        let ScopedCommit { commit, turn, checks } = scoped;
-        Ok(Self { turn: Some(turn), checks, ..Self::new(commit, limit, patience)? })
     }
 
     pub(super) const fn may_restart(&self) -> bool {
@@ -389,7 +385,7 @@ fn join(a: SlotRange, b: SlotRange) -> SlotRange {
 
 /// Ends a commit that can never be decided, and so has changed nothing.
 pub(super) const fn conflict() -> Step {
-    Step::DataAnswer(Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Otherwise(Vec::new()) })
+    Step::Answer(Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Otherwise(Vec::new()) })
 }
 
 pub(super) const fn committed(at: Version) -> Answer {

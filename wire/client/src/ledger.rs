@@ -2,15 +2,12 @@
 
 use std::collections::VecDeque;
 
-use haystack_wire::message::actions::ActionRecord;
-use haystack_wire::message::shared::Reading;
 use haystack_wire::queue::Queue as _;
 
+use crate::completion::{Completion, OpId};
 use crate::config::{Limits, OPERATIONS_LIMIT};
-use crate::data;
 use crate::error::Error;
 use crate::key::Key;
-use crate::operation::{Completion, Inspected, OpId};
 use crate::ops::{Op, Ops};
 use crate::stats::Stats;
 
@@ -22,12 +19,6 @@ pub(super) struct Ledger {
     /// Bytes of keys and values in the caller's pending operations.
     held_bytes: usize,
     completions: VecDeque<Completion>,
-    data_completions: VecDeque<data::Completion>,
-    pub(super) inspected: VecDeque<Inspected>,
-    /// The latest configuration that a daemon has sent. An `Answer` cannot hold it, since that type is exhaustive.
-    pub(super) reading: Option<Box<Reading>>,
-    /// The same for the latest actions.
-    pub(super) actions: Vec<ActionRecord>,
     /// See [`Client::poll_decided`](crate::Client::poll_decided).
     pub(super) decided: VecDeque<OpId>,
 }
@@ -43,7 +34,7 @@ impl Ledger {
     }
 
     pub(super) fn is_awaiting(&self) -> bool {
-        self.held > self.completions.len() + self.data_completions.len()
+        self.held > self.completions.len()
     }
 
     pub(super) const fn has_room_for(&self, bytes: usize) -> bool {
@@ -72,28 +63,12 @@ impl Ledger {
     }
 
     #[inline]
-    pub(super) fn complete_data(&mut self, completion: data::Completion, bytes: usize) {
-        self.held_bytes -= bytes;
-        self.data_completions.push_back(completion);
-    }
-
-    pub(super) fn complete_inspection(&mut self, inspected: Inspected) {
-        self.held -= 1;
-        self.inspected.push_back(inspected);
-    }
-
-    #[inline]
     pub(super) fn poll(&mut self) -> Option<Completion> {
         let completion = self.completions.pop_oldest()?;
         self.held -= 1;
-        Some(completion)
-    }
-
-    #[inline]
-    pub(super) fn poll_data(&mut self) -> Option<data::Completion> {
-        let completion = self.data_completions.pop_oldest()?;
-        self.held -= 1;
-        self.decided.retain(|op| *op != completion.op);
+        if !self.decided.is_empty() {
+            self.decided.retain(|op| *op != completion.op);
+        }
         Some(completion)
     }
 }

@@ -26,7 +26,7 @@
 //! | `retry`, `refusals`, `answers` | What follows a timeout, a refusal or an answer |
 //! | `coordinator`, `transactions`, `prepare`, `finish` | Transactions; `coordinator.rs` opens with their rules |
 //! | `large`, `oversized`, `download` | Writes and answers that exceed one log entry |
-//! | [`data`] | Transactions and queries, and the tasks that run on top of a client |
+//! | [`data`] | The requests, and the tasks that run on top of a client |
 //!
 //! # Terms
 //!
@@ -38,6 +38,7 @@
 mod answers;
 mod calls;
 mod client;
+mod completion;
 mod config;
 mod conflict;
 mod coordinator;
@@ -56,6 +57,7 @@ mod oversized;
 mod participants;
 mod prepare;
 mod probes;
+mod reasons;
 mod refusals;
 mod retry;
 mod routing;
@@ -73,11 +75,13 @@ mod work;
 mod tests;
 
 pub use client::Client;
+pub use completion::{Answer, Completion, OpId};
 pub use config::{Config, Limits, OPERATIONS_LIMIT, Timeouts};
 pub use conflict::ClusterConflict;
+pub use data::AdminTarget;
 pub use error::{Error, FEATURE_LEVEL_TOO_LOW, Ticket, Usage, Wait};
 pub use haystack_wire::message::download::DOWNLOAD_LIMIT;
-pub use operation::{AdminTarget, Answer, Completion, Inspected, OpId, Operation};
+pub use operation::Operation;
 #[doc(hidden)]
 pub use oversized::check_large;
 pub use stats::{AnswerTime, Stats};

@@ -4,22 +4,19 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::ids::{ClusterId, GroupId, HistoryId, LogIndex, SessionId};
+use haystack_wire::ids::{ClusterId, GroupId, HistoryId, SessionId};
 use haystack_wire::link::LinkId;
-use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
-use haystack_wire::message::data::Query;
 use haystack_wire::time::earliest;
 
 use crate::coordinator::Coordinator;
 use crate::error::{Error, Ticket, Wait};
 use crate::key::{ATTEMPTS, GENERATION_MASK, Key, PLACE_BITS};
 use crate::large::Run;
-use crate::operation::{AdminTarget, Operation};
 use crate::participants::Participants;
 use crate::step::Step;
 use crate::wheel::Wheel;
-use crate::work::{Control, Data, Work};
+use crate::work::Work;
 
 /// How often the client checks its spare sessions and saved `Finish` calls for expiry, while it has any.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
@@ -105,9 +102,10 @@ pub(super) struct Op {
     /// not appended.
     lost: bool,
     /// Whether further attempts send a `Resolve` instead of the write, to learn or fence the outcome of unanswered
-    /// attempts. Set after a `Full` refusal or a transaction's final refusal, or
-    /// when a split moves a transaction's keys, or moves a key away from its session.
+    /// attempts. Set after a final refusal, or when a split moves a transaction's keys, or moves a key away from its session.
     pub(super) is_fencing: bool,
+    /// That final refusal. It becomes the result if the fence shows that no other attempt has applied.
+    pub(super) fenced_for: Option<Refusal>,
     /// The attempts with lower numbers had a sequence number that has been fenced and replaced.
     first_valid: u8,
     pub(super) wrapping: Wrapping,
@@ -120,8 +118,6 @@ pub(super) struct Op {
     /// The latest back-off, which the next refusal doubles. Zero before the first refusal.
     pub(super) backoff: Duration,
     pub(super) refusal: Option<Refusal>,
-    /// For a forwarded or a resolved command, the position of the entry that has answered it. Zero without one.
-    pub(super) executed_at: LogIndex,
     /// The size of the operation's keys and values, which counts towards the client's byte limit.
     pub(super) bytes: usize,
 }
@@ -148,11 +144,11 @@ impl Op {
             open: 0,
             lost: false,
             is_fencing: false,
+            fenced_for: None,
             first_valid: 0,
             wrapping: Wrapping::Plain,
             first_wrapped: 0,
             link: None,
-            executed_at: LogIndex(0),
             retry: Duration::ZERO,
             backoff: Duration::ZERO,
             refusal: None,
@@ -160,22 +156,14 @@ impl Op {
         }
     }
 
-    /// A call or query that has not been routed yet.
-    pub(super) fn of_data(data: Data, deadline: Instant, bound: Option<Bound>) -> Self {
-        let mut op = Self::new(Work::Data(Box::new(data)), deadline, GroupId::DIRECTORY);
-        op.bound = bound;
-        op
-    }
-
-    pub(super) fn of_control(target: AdminTarget, request: Control, deadline: Instant) -> Self {
-        Self::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY)
+    /// An operation that has not been routed yet.
+    #[inline]
+    pub(super) fn unrouted(work: Work, deadline: Instant, bound: Option<Bound>) -> Self {
+        Self { bound, ..Self::new(work, deadline, GroupId::DIRECTORY) }
     }
 
     pub(super) fn coordinator(&mut self) -> Option<&mut Coordinator> {
-        match self.work.data_mut()? {
-            Data::Transaction(coordinator) => Some(coordinator),
-            _ => None,
-        }
+        if let Work::Commit(coordinator) = &mut self.work { Some(coordinator) } else { None }
     }
 
     pub(super) fn participants(&mut self) -> Option<&mut Participants> {
@@ -183,7 +171,7 @@ impl Op {
     }
 
     pub(super) fn run(&mut self) -> Option<&mut Run> {
-        if let Some(Data::Large(run)) = self.work.data_mut() { Some(run) } else { None }
+        if let Work::Large(run) = &mut self.work { Some(run) } else { None }
     }
 
     /// Extends a large commit's deadline, unless its caller has given up.
@@ -221,13 +209,7 @@ impl Op {
 
     /// The ticket of this write, once it has a sequence number. For a `Resolve`, the ticket being resolved.
     pub(super) fn ticket(&self) -> Option<Ticket> {
-        let key = match (&self.work, self.work.data()) {
-            (Work::User(Operation::Write(write)), _) => write.key().clone(),
-            (_, Some(Data::Transaction(coordinator))) => coordinator.home_key(),
-            (_, Some(Data::Forward(forward))) => forward.key.clone(),
-            (_, Some(Data::Large(run))) => run.home_key().clone(),
-            _ => return self.work.resolves().cloned(),
-        };
+        let Some(key) = self.work.home_key() else { return self.work.resolves().cloned() };
         let (session, seq) = self.session?;
         Some(Ticket { cluster: self.bound?.cluster, session, seq, key })
     }
@@ -248,25 +230,6 @@ impl Op {
                         | Refusal::HistoryForked { .. }
                 )
             )
-    }
-
-    /// The slots that a scan reads.
-    pub(super) const fn scanned(&self) -> Option<SlotRange> {
-        match (&self.work, self.work.data()) {
-            (Work::User(Operation::Scan { slots, .. }), _)
-            | (
-                _,
-                Some(Data::Query(
-                    Query::List { slots, .. }
-                    | Query::ListTyped { slots, .. }
-                    | Query::ListFlushable { slots, .. }
-                    | Query::Watch { slots, .. }
-                    | Query::ChangesTyped { slots, .. },
-                )),
-            ) => Some(*slots),
-            (_, Some(Data::Backup(request))) => Some(request.slots),
-            _ => None,
-        }
     }
 
     /// Counts a newly sent attempt and marks it as unanswered.
@@ -297,7 +260,6 @@ impl Op {
         }
         self.first_valid = self.next_attempt();
         self.open = 0;
-        self.is_fencing = false;
         true
     }
 
@@ -504,7 +466,7 @@ mod tests {
     use haystack_wire::codec::VARINT_MAX;
 
     fn op() -> Op {
-        Op::new(Work::User(Operation::get("k")), Instant::ZERO, GroupId(0))
+        Op::new(Work::Open, Instant::ZERO, GroupId(0))
     }
 
     #[test]

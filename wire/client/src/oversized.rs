@@ -24,15 +24,15 @@ use haystack_wire::message::rows::{EDITED_ROWS_MAX, ROW_BYTES_MAX};
 use haystack_wire::slot::slot_of;
 
 use crate::calls::{TOO_LARGE, distinct_keys};
+use crate::completion::{Completion, OpId};
 use crate::config::Limits;
-use crate::data::{self, Answer, Completion, Invalid, LargeCommit};
+use crate::data::{self, Answer, Invalid, LargeCommit, Request};
 use crate::error::{Error, Usage};
 use crate::key::Key;
 use crate::large::{PartSize, Run};
 use crate::ledger::Ledger;
-use crate::operation::{self, OpId, Operation};
 use crate::ops::{Op, Ops};
-use crate::work::{Data, Work};
+use crate::work::Work;
 
 /// The most conditions of a transaction, and likewise the most operations.
 const OPERATIONS_MAX: usize = 1_000_000;
@@ -80,7 +80,7 @@ impl Oversized {
 
     /// The transaction that repeats a compare-and-swap after it has failed on a value that its reply could not hold.
     pub(super) fn comparison_for(&self, op: &Op) -> Option<Transaction> {
-        let Work::User(Operation::Write(write @ Write::Cas { .. })) = &op.work else { return None };
+        let Work::Request(Request::Write(write @ Write::Cas { .. })) = &op.work else { return None };
         // The job writes under other sequence numbers, so no attempt of the original may still apply.
         (self.is_allowed && !op.may_be_appended())
             .then(|| Transaction::of_write(write.clone(), Expiry::Never))
@@ -90,7 +90,7 @@ impl Oversized {
     #[inline]
     pub(super) fn hand_back(&mut self, completion: Completion, bytes: usize, ledger: &mut Ledger) {
         if self.requests.is_empty() || !self.requests.contains_key(&completion.op) {
-            ledger.complete_data(completion, bytes);
+            ledger.complete(completion, bytes);
         } else {
             self.ended.push_back(completion);
         }
@@ -122,19 +122,20 @@ impl Oversized {
         ledger: &mut Ledger,
     ) -> Option<Key> {
         let job = self.jobs.get_mut(&id)?;
-        let (data, range) = match job.next(now, map) {
+        let (work, range) = match job.next(now, map) {
             Next::Wait => return None,
             Next::End(outcome) => return self.end(id, outcome, ledger),
-            Next::Read(range) => {
-                (Data::Query(Query::Observe { keys: job.keys[range.clone()].to_vec() }), range)
-            }
+            Next::Read(range) => (
+                Work::Request(Request::Query(Query::Observe { keys: job.keys[range.clone()].to_vec() })),
+                range,
+            ),
             Next::Commit(commit) => match Run::new(commit, self.part_size, job.patience) {
-                Ok(run) => (Data::Large(Box::new(run)), 0..0),
+                Ok(run) => (Work::Large(Box::new(run)), 0..0),
                 Err(error) => return self.end(id, Err(error), ledger),
             },
         };
         job.current.in_flight += 1;
-        let mut op = Op::of_data(data, now + job.patience, None);
+        let mut op = Op::unrouted(work, now + job.patience, None);
         // The job has been counted against the limits.
         op.bytes = 0;
         let key = ops.insert(op);
@@ -146,12 +147,8 @@ impl Oversized {
     fn end<T>(&mut self, op: OpId, outcome: Result<Answer, Error>, ledger: &mut Ledger) -> Option<T> {
         let Job { is_plain, bytes, current: Try { group, session, .. }, .. } = self.jobs.remove(&op)?;
         let group = group.unwrap_or(GroupId::DIRECTORY);
-        if is_plain {
-            let outcome = outcome.and_then(plain_answer);
-            ledger.complete(operation::Completion { op, outcome, attempts: 1, group, session }, bytes);
-        } else {
-            ledger.complete_data(Completion { op, outcome, group, session, receipt: None }, bytes);
-        }
+        let outcome = if is_plain { outcome.and_then(plain_answer) } else { outcome };
+        ledger.complete(Completion { op, outcome, attempts: 1, group, session }, bytes);
         None
     }
 
@@ -167,7 +164,7 @@ impl Oversized {
 #[derive(Debug)]
 struct Job {
     transaction: Transaction,
-    /// Whether the caller has submitted an [`Operation`], which is not answered like a transaction.
+    /// Whether the caller has submitted a [`Request::Write`], which is not answered like a transaction.
     is_plain: bool,
     /// The keys to read, in the order of their slots.
     keys: Vec<Wanted>,
@@ -335,21 +332,22 @@ fn action(change: Change) -> Action {
         Change::Expire(expiry) => Action::Expire(expiry),
         Change::Delete => Action::Delete,
         Change::Edit(edit) => Action::Edit(edit),
+        Change::Patch(patch) => Action::Patch(patch),
         Change::Touch(expiry) => Action::Touch(expiry),
     }
 }
 
 /// The inverse of [`Transaction::of_write`], for answers.
-fn plain_answer(answer: Answer) -> Result<operation::Answer, Error> {
+fn plain_answer(answer: Answer) -> Result<Answer, Error> {
     match answer {
         Answer::Executed { at, verdict: Verdict::Then(_) } => {
-            Ok(operation::Answer::Applied { at, effect: Effect::Written })
+            Ok(Answer::Applied { at, effect: Effect::Written })
         }
         Answer::Executed { at, verdict: Verdict::Otherwise(ref results) }
             if let [wire::OpResult::Got(item)] = &results[..] =>
         {
             let actual = item.clone().map(|Item { value, version, .. }| Versioned { value, version });
-            Ok(operation::Answer::Applied { at, effect: Effect::Mismatch { actual } })
+            Ok(Answer::Applied { at, effect: Effect::Mismatch { actual } })
         }
         _ => Err(Error::Refused(LONG_VALUE)),
     }

@@ -12,7 +12,6 @@ use haystack_wire::message::data::{
     self, Action, Call, Locked, PATIENCE_MAX_MS, Remote, Transaction, TransactionId, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::Base;
 use haystack_wire::message::turn::{CommitOptions, Guard};
 use haystack_wire::slot::slot_of;
@@ -108,13 +107,8 @@ fn growth(data::Op { key, action }: &data::Op, is_overwrite: bool) -> usize {
         Action::Put { value, .. } => key.len() + value.len(),
         Action::Increment(_) => key.len() + NUMBER_BYTES,
         // A full participant would take the added bytes alone for a replacement of the string.
-        Action::Edit(edit) if let Some(patch) = Patch::of(edit) => {
-            if patch.growth > 0 {
-                key.len() + patch.len
-            } else {
-                0
-            }
-        }
+        Action::Patch(patch) if patch.growth > 0 => key.len() + patch.len,
+        Action::Patch(_) => 0,
         Action::Edit(_) if is_overwrite => 0,
         Action::Edit(edit) => {
             // Removals are not counted, so that consumers can drain a full partition.

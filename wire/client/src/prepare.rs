@@ -18,7 +18,8 @@ use haystack_wire::Instant;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Response, TRANSACTION_BYTES_MAX};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::turn::{CommitOptions, TurnRequest};
+use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::turn::CommitOptions;
 
 use crate::calls::TOO_LARGE;
 use crate::coordinator::{Coordinator, Phase};
@@ -30,7 +31,7 @@ use crate::participants::{Locking, Part};
 use crate::servers::Servers;
 use crate::stats::AnswerTime;
 use crate::step::Step;
-use crate::work::Data;
+use crate::work::Work;
 
 /// The minimum wait for the answer to a parallel `Prepare`. Falling back then frees the keys of later partitions.
 const PARALLEL_WAIT_MIN: Duration = Duration::from_millis(250);
@@ -43,7 +44,7 @@ pub(super) fn check(now: Instant, op: &mut Op, map: &PartitionMap) -> Option<Ste
     };
     // No `Execute` has been sent, so each failure here is definite.
     if *bytes + participants.remote_bytes + EXECUTE_OVERHEAD > TRANSACTION_BYTES_MAX {
-        Some(Step::DataAnswer(TOO_LARGE))
+        Some(Step::Answer(TOO_LARGE))
     } else if now >= deadline {
         Some(Step::Fail(Error::Unreachable(Wait::Answer(group))))
     } else if !participants.preparing.is_empty() {
@@ -83,12 +84,12 @@ pub(super) fn next_call(
     if is_immediate {
         deadline = deadline.min(now + PARALLEL_WAIT_MIN.max(answer_time.bound() * 2));
     }
-    let options = CommitOptions { is_immediate, ..coordinator.options };
-    let part = participants.prepare(key, range.clone(), options, &coordinator.absences);
+    let options = CommitOptions { is_immediate, ..coordinator.commit.options };
+    let part = participants.prepare(key, range.clone(), options, &coordinator.commit.absences);
     // Locks count only in the history that granted them.
     let bound =
         map.partition_of(part.slots.last).map(|at| Bound { cluster: map.cluster, history: at.history });
-    let prepare = ops.insert(Op::of_data(Data::Part(part), deadline, bound));
+    let prepare = ops.insert(Op::unrouted(Work::Part(Box::new(part)), deadline, bound));
     ops.get_mut(key)?.participants()?.begin_prepare(prepare, range);
     Some(prepare)
 }
@@ -101,13 +102,14 @@ pub(super) fn end(
     outcome: Result<Answer, Error>,
     ops: &mut Ops,
     map: Option<&PartitionMap>,
-) -> Option<(Key, Vec<TurnRequest>, Step)> {
-    let Some(&Data::Part(Part { parent: Some(parent), options, .. })) = op.work.data() else { return None };
+) -> Option<(Key, Vec<KeyRequest>, Step)> {
+    let Work::Part(part) = &op.work else { return None };
+    let Part { parent: Some(parent), options, .. } = **part else { return None };
     let history = op.bound?.history;
     let parent_op = ops.get_mut(parent)?;
     let may_fall_back = options.is_immediate && now < parent_op.deadline;
     let coordinator = parent_op.coordinator()?;
-    let is_optimistic = coordinator.is_optimistic();
+    let is_optimistic = coordinator.commit.is_optimistic;
     let participants = coordinator.participants.as_mut()?;
     let range = participants.end_prepare(key, op.may_be_appended())?;
     let mut releases = Vec::new();
@@ -117,18 +119,16 @@ pub(super) fn end(
             participants.grant(now, range, history, locks);
             Step::Prepare
         }
-        Ok(Answer::Response(Response::TooLarge)) => Step::DataAnswer(TOO_LARGE),
+        Ok(Answer::Response(Response::TooLarge)) => Step::Answer(TOO_LARGE),
         Ok(_) => Step::Fail(Error::Protocol("not the locks requested".into())),
         Err(Error::HistoryForked { history, .. }) => {
             Step::Fail(Error::HistoryForked { history, ticket: None, maybe_applied: false })
         }
-        Err(error @ Error::Refused(Refusal::Full | Refusal::TooLarge { .. } | Refusal::Forbidden)) => {
-            Step::Fail(error)
-        }
+        Err(Error::Refused(refusal)) if refusal.is_final() => Step::Fail(Error::Refused(refusal)),
         // Whoever holds the key will probably change it, and waiting would take a round trip per partition.
         Err(Error::Refused(Refusal::Overloaded)) if may_fall_back && is_optimistic => {
             releases = coordinator.end_turn(map);
-            Step::DataAnswer(Answer::NeverApplies)
+            Step::Answer(Answer::NeverApplies)
         }
         Err(error) if may_fall_back => {
             participants.locking = Locking::Interrupted;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 
+use crate::data::Request;
 use crate::key::Key;
-use crate::operation::Operation;
 use crate::ops::{Entry, Op, Ops, State};
 use crate::work::Work;
 
@@ -25,11 +25,9 @@ pub(super) struct Probing {
 /// Whether a timeout of this operation suggests that the leader is unresponsive. That is not so for stale reads, which
 /// any replica serves, or for long polls, which the leader holds on purpose.
 pub(super) fn needs_leader(op: &Op) -> bool {
-    match &op.work {
-        Work::User(Operation::Get { stale, .. }) => !stale,
-        Work::User(_) | Work::Data(_) => op.work.wait().is_none(),
-        Work::Open | Work::Close | Work::Admin { .. } => false,
-    }
+    op.work.has_slots()
+        && op.work.wait().is_none()
+        && !matches!(op.work, Work::Request(Request::Get { stale: true, .. }))
 }
 
 /// Whether this attempt was made as a probe.

@@ -10,10 +10,8 @@ use haystack_wire::ids::Epoch;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::download::LONG_VALUE;
-use haystack_wire::message::turn::TurnRequest;
 use haystack_wire::unlisted_variant;
 
-use crate::coordinator::Phase;
 use crate::error::Error;
 use crate::groups::Groups;
 use crate::ops::{Bound, Op, State};
@@ -21,7 +19,7 @@ use crate::routing::partition_for;
 use crate::servers::{Servers, Suitability};
 use crate::stats::Stats;
 use crate::step::{Backoff, Step};
-use crate::work::{Data, Work};
+use crate::work::Work;
 
 /// Immediate retries after refusals, before backing off. Enough to follow hints to the leader, but too few to spin
 /// between two daemons that point at each other.
@@ -43,10 +41,14 @@ pub(super) fn on_refused(
     stats: &mut Stats,
 ) -> Step {
     op.refusal = Some(refusal.clone());
-    // If the store is full, switch to fencing the write. A retry would be refused again, and one lost attempt would
-    // leave the outcome unknown at the deadline.
-    op.is_fencing |= refusal == Refusal::Full;
-    let starts_fencing = fence_refused_execute(op, &refusal);
+    // A retry would be refused again, so one lost attempt would leave the outcome unknown at the deadline. Only a fence
+    // can show that such an attempt never applies.
+    let starts_fencing =
+        refusal.is_final() && op.may_be_appended() && op.work.may_be_fenced() && !op.is_fencing;
+    if starts_fencing {
+        op.is_fencing = true;
+        op.fenced_for = Some(refusal.clone());
+    }
     // The refusal of an earlier attempt says nothing about the attempt in flight.
     let is_current = op.is_last(attempt) && matches!(op.state, State::Sent(_));
     if !is_current {
@@ -77,15 +79,13 @@ pub(super) fn on_refused(
             op.switch_daemon();
             retry_or_pause(op)
         }
-        Refusal::Overloaded => match (op.work.data(), op.state) {
+        Refusal::Overloaded => match (&op.work, op.state) {
             // The leader keeps the request's place in the queue, and a pause would leave the keys unused.
-            (Some(Data::Turn(TurnRequest::Take { .. }) | Data::Scope(_)), State::Sent(since))
-                if now - since >= QUEUED_TAKE_MIN =>
-            {
+            (work, State::Sent(since)) if work.takes_turn() && now - since >= QUEUED_TAKE_MIN => {
                 Step::Reroute
             }
             // A parallel `Prepare` must not wait for a key, because its try may hold locks in later partitions.
-            (Some(Data::Part(part)), _) if part.options.is_immediate => Step::Fail(Error::Refused(refusal)),
+            (Work::Part(part), _) if part.options.is_immediate => Step::Fail(Error::Refused(refusal)),
             _ => Step::KeyBusy,
         },
         // Retry later, since the cluster may be replacing the missing replicas.
@@ -111,27 +111,9 @@ pub(super) fn on_refused(
             end_refused(op, refusal, groups)
         }
         _ if refusal == LONG_VALUE => Step::LongValue,
-        Refusal::Full | Refusal::TooLarge { .. } | Refusal::Forbidden | Refusal::Malformed => {
-            end_refused(op, refusal, groups)
-        }
+        _ if refusal.is_final() => end_refused(op, refusal, groups),
         _ => unlisted_variant(),
     }
-}
-
-/// Switches a transaction to fencing after its `Execute` was refused for good. Returns whether it switched.
-fn fence_refused_execute(op: &mut Op, refusal: &Refusal) -> bool {
-    if matches!(refusal, Refusal::Forbidden | Refusal::Malformed)
-        && !op.is_fencing
-        && op.may_be_appended()
-        && let Some(coordinator) = op.coordinator()
-        && matches!(coordinator.phase, Phase::Executing)
-    {
-        // An earlier attempt may still apply. Only the fence can show that it never will.
-        coordinator.refusal = Some(refusal.clone());
-        op.is_fencing = true;
-        return true;
-    }
-    false
 }
 
 fn on_not_leader(link: LinkId, op: &mut Op, servers: &Servers, groups: &mut Groups) -> Step {
@@ -170,8 +152,6 @@ pub(super) fn end_refused(op: &Op, refusal: Refusal, groups: &Groups) -> Step {
         Work::Open => Step::OpenRefused(refusal),
         // Another attempt may still apply, so reporting the refusal would claim too much. Ask again until the deadline.
         _ if op.may_be_appended() && !op.work.is_idempotent() => Step::BackOff(Backoff::Transient),
-        Work::User(_) | Work::Data(_) | Work::Admin { .. } | Work::Close => {
-            Step::Fail(Error::Refused(refusal))
-        }
+        _ => Step::Fail(Error::Refused(refusal)),
     }
 }

@@ -11,6 +11,7 @@ use haystack_wire::link::LinkId;
 use haystack_wire::rng::Rng;
 
 use crate::config::Timeouts;
+use crate::data::Request;
 use crate::error::{Error, Wait};
 use crate::groups::Groups;
 use crate::key::Key;
@@ -19,7 +20,7 @@ use crate::probes::needs_leader;
 use crate::servers::Servers;
 use crate::stats::{AnswerTime, Stats};
 use crate::step::{Backoff, Step};
-use crate::work::{Data, Work};
+use crate::work::Work;
 
 /// The minimum back-off, which is the timers' resolution.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -59,13 +60,14 @@ impl Retries {
     ) {
         let Timeouts { backoff, backoff_most, .. } = self.timeouts;
         let op = &mut *entry.op;
-        let (least, most) = match (reason, op.work.data()) {
+        let (least, most) = match (reason, &op.work) {
             // A transaction that found a key locked has already waited at the leader, and a long pause would let newer
             // transactions starve it.
-            (Backoff::Overloaded, Some(data)) if data.holds_locks() => (PAUSE_MIN, backoff),
-            (Backoff::Overloaded, Some(Data::Transaction(_) | Data::LargeStep(_))) => {
-                (PAUSE_MIN, backoff * CALL_BACKOFF_FACTOR)
-            }
+            (Backoff::Overloaded, work) if work.holds_locks() => (PAUSE_MIN, backoff),
+            (
+                Backoff::Overloaded,
+                Work::Commit(_) | Work::LargeStep(_) | Work::Request(Request::Flush(_) | Request::Add(_)),
+            ) => (PAUSE_MIN, backoff * CALL_BACKOFF_FACTOR),
             (Backoff::Overloaded | Backoff::Transient, _) => (backoff, backoff_most),
             // A reconfiguration usually takes a few round trips, so the first pause is one round trip.
             (Backoff::Reconfiguring, _) => {
@@ -100,7 +102,7 @@ impl Retries {
             return Step::Wait;
         }
         // A healthy leader is silent while its executor works. Only an unanswered inquiry calls for another daemon.
-        if matches!(entry.op.work.data(), Some(Data::Forward(forward)) if !forward.is_inquiring) {
+        if matches!(&entry.op.work, Work::Forward(forward) if !forward.is_inquiring) {
             return Step::Reroute;
         }
         let retry = link.map_or(self.timeouts.retry, |link| self.first_timeout(servers.round_trip(link)));
@@ -153,7 +155,7 @@ pub(super) fn expire(key: Key, ops: &Ops, groups: &Groups) -> Step {
         State::Deferred => (Wait::Window(op.group), None),
         State::Blocked(_) => (Wait::Link, None),
         State::Idle => (Wait::Nothing, None),
-        _ if matches!(op.work, Work::Admin { .. }) => (Wait::Daemon, None),
+        _ if matches!(op.work, Work::Request(Request::Admin(..))) => (Wait::Daemon, None),
         State::Sent(_) | State::BackingOff | State::Waiting | State::Downloading => {
             (Wait::Answer(op.group), None)
         }

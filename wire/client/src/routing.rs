@@ -4,39 +4,38 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::frame::Class;
-use haystack_wire::ids::{GroupId, HistoryId, NodeId};
+use haystack_wire::ids::{GroupId, HistoryId, NodeId, SessionId};
 use haystack_wire::link::{Endpoint, LinkId, SendError};
 use haystack_wire::message::ClientMessage;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Command, Request, RequestBody, WriteRequest};
+use haystack_wire::message::data::Call;
 use haystack_wire::message::directory::{Partition, PartitionMap};
 use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::turn::Envelope;
 
 use crate::calls::fence;
+use crate::data::{self, AdminTarget};
 use crate::error::{Error, Usage, Wait};
 use crate::groups::Groups;
 use crate::key::Key;
-use crate::operation::{AdminTarget, Operation};
 use crate::ops::{Bound, Entry, Op, Ops, State, Wrapping};
 use crate::retry::Retries;
 use crate::servers::{Route, Servers, Suitability};
 use crate::stats::Stats;
 use crate::voters::{SILENCE_PAUSE, Voters};
-use crate::work::{Control, Data, Work};
+use crate::work::Work;
 
 /// The partition that an operation is for.
 pub(super) fn partition_for<'m>(map: &'m PartitionMap, op: &Op) -> Option<&'m Partition> {
-    if let Some(slots) = op.scanned() {
+    if let Some(slots) = op.work.scanned() {
         return map.partition_of(slots.first).filter(|part| part.slots() == slots);
     }
-    // A sole partition has all slots, so no key needs to be hashed.
-    if map.partitions.len() == 1 && op.work.has_slot() {
-        return map.partitions.first();
-    }
-    match op.work.slot() {
-        Some(slot) => map.partition_of(slot),
-        None => map.partition(op.group),
+    match &map.partitions[..] {
+        _ if !op.work.has_slots() => map.partition(op.group),
+        // A sole partition has all slots, so no key needs to be hashed.
+        [only] => Some(only),
+        _ => map.partition_of(op.work.slots().last),
     }
 }
 
@@ -70,10 +69,10 @@ pub(super) fn locate(map: &PartitionMap, op: &mut Op) -> Result<Option<SlotRange
             op.group = partition.group;
             op.history = partition.history;
         }
-        None if matches!(op.work, Work::User(_) | Work::Data(_)) => {
+        None if op.work.has_slots() => {
             // A valid map covers all slots, so only a scan can name a partition that does not exist.
             let gone = |SlotRange { first, last }| Usage::NoPartition { first, last }.into();
-            return Err(op.scanned().map_or(Error::Unreachable(Wait::Map), gone));
+            return Err(op.work.scanned().map_or(Error::Unreachable(Wait::Map), gone));
         }
         None => {}
     }
@@ -117,7 +116,9 @@ impl Router {
     ) -> Option<Route> {
         let op = ops.get(key)?;
         let link = match op.work {
-            Work::Admin { target, .. } => self.choose_for_admin(now, target, op.turns as usize, servers),
+            Work::Request(data::Request::Admin(target, _)) => {
+                self.choose_for_admin(now, target, op.turns as usize, servers)
+            }
             _ => self.choose(now, key, op, groups.leader(op.group), servers),
         }?;
         let is_blocked = servers.get(link).is_some_and(|server| !server.blocked.is_empty());
@@ -137,7 +138,7 @@ impl Router {
     ) -> Result<(), SendError> {
         let Route { link, retry: usual, is_blocked, .. } = route;
         let op = &mut *entry.op;
-        let usual = op.work.data().map_or(usual, |data| usual + data.work_time());
+        let usual = op.work.work_time().map_or(usual, |extra| usual + extra);
         // Keep a timeout that earlier unanswered attempts have increased.
         op.retry = if op.attempts > 0 { op.retry.max(usual) } else { usual };
         let timeout = op.work.wait().map_or(op.retry, |wait| wait + op.retry);
@@ -180,7 +181,7 @@ impl Router {
         servers: &mut Servers,
     ) -> Option<LinkId> {
         let turns = op.turns as usize;
-        let is_stale = matches!(op.work, Work::User(Operation::Get { stale: true, .. }));
+        let is_stale = matches!(op.work, Work::Request(data::Request::Get { stale: true, .. }));
         // After a detour without an answer, the leader has not had its turn yet.
         let has_failed_detour =
             op.silences > 0 && self.voters.suspend(op.group, op.link, now + SILENCE_PAUSE);
@@ -269,68 +270,71 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
     let id = key.request_id(op.attempts);
     let group = op.group;
     let history = op.history;
-    let body = match &mut op.work {
-        Work::User(Operation::Write(write)) if op.is_fencing => {
-            // The reply is the result of an earlier attempt, or else a fence that keeps all of them from applying.
-            let Some((session, seq)) = op.session else { return Ok(()) };
-            RequestBody::Command(fence(session, seq, write.key()))
+    let may_be_held = op.may_be_appended();
+    let ack_below = op.ack_below;
+    let body = match (&mut op.work, op.session) {
+        // The fence and the write go through one log, so the first of them decides. The reply is that of an earlier
+        // attempt, or else shows that none can apply.
+        (work, Some((session, seq))) if op.is_fencing => {
+            RequestBody::Command(fence(session, seq, &work.home_key().unwrap_or_default()))
         }
-        Work::User(Operation::Write(write)) => {
-            let Some((session, seq)) = op.session else { return Ok(()) };
-            let request = WriteRequest { id, group, history, session, seq, ack_below: op.ack_below, write };
+        (Work::Request(data::Request::Write(write)), Some((session, seq))) => {
+            let request = WriteRequest { id, group, history, session, seq, ack_below, write };
             return endpoint.send_batched(link, &request);
         }
-        Work::User(Operation::Get { key, stale }) => RequestBody::Get { key: key.clone(), stale: *stale },
-        Work::User(Operation::Scan { slots, after, limit }) => {
+        (Work::Request(data::Request::Get { key, stale }), _) => {
+            RequestBody::Get { key: key.clone(), stale: *stale }
+        }
+        (Work::Request(data::Request::Scan { slots, after, limit }), _) => {
             RequestBody::Scan { slots: *slots, after: after.clone(), limit: *limit }
         }
-        Work::User(Operation::Resolve(ticket)) => {
-            RequestBody::Command(fence(ticket.session, ticket.seq, &ticket.key))
+        (Work::Request(data::Request::Admin(_, request)), _) => {
+            return endpoint.send(now, link, Class::Client, encode_whole(&request.clone().into_message(id)));
         }
-        Work::Data(_) => {
-            let Some(command) = encode_data(op) else { return Ok(()) };
-            RequestBody::Command(command)
-        }
-        Work::Open => RequestBody::Command(RequestBody::command(&Command::OpenSession)),
-        Work::Close => {
-            let Some((session, ack_below)) = op.session else { return Ok(()) };
-            RequestBody::Command(RequestBody::command(&Command::CloseSession { session, ack_below }))
-        }
-        Work::Admin { request, .. } => {
-            let message = match request {
-                Control::Admin(request) => ClientMessage::Admin { id, request: request.clone() },
-                Control::Maintain(request) => ClientMessage::Maintain { id, request: *request },
-                Control::ReadQuarantine => ClientMessage::ReadQuarantine { id },
-                Control::SetMode(setting) => ClientMessage::SetMode { id, setting: *setting },
-                Control::Configure(change) => ClientMessage::Configure { id, change: change.clone() },
-                Control::ReadConfig => ClientMessage::ReadConfig { id },
-                Control::ReadActions(from) => ClientMessage::ReadActions { id, from: *from },
-                Control::DeletesPrefix(prefix) => ClientMessage::DeletesPrefix { id, prefix: prefix.clone() },
-                Control::Inspect(node, question) => {
-                    ClientMessage::Inspect { id, node: *node, question: question.clone() }
-                }
-            };
-            return endpoint.send(now, link, Class::Client, encode_whole(&message));
-        }
+        (work, number) => match encode_command(work, number, ack_below, may_be_held) {
+            Some(command) => RequestBody::Command(command),
+            None => return Ok(()),
+        },
     };
     let body = if op.wrapping == Wrapping::Plain { body } else { DownloadRequest::Wrapped(body).to_body() };
     endpoint.send_batched(link, &ClientMessage::Request(Request { id, group, history, body }))
 }
 
-/// Encodes the command for the next attempt of a call or query.
-fn encode_data(op: &mut Op) -> Option<Bytes> {
-    let may_be_held = op.may_be_appended();
-    Some(match op.work.data_mut()? {
-        Data::Transaction(coordinator) => coordinator.encode(op.session, op.ack_below, op.is_fencing),
-        Data::Forward(forward) => forward.encode(op.session?, op.ack_below, may_be_held),
-        Data::Resolve(ticket) | Data::Fence(ticket, _) => fence(ticket.session, ticket.seq, &ticket.key),
-        Data::Large(run) => run.encode_decision(op.session?, op.ack_below)?,
-        Data::LargeStep(step) => step.command.clone(),
-        Data::Query(query) => encode_whole(query),
-        Data::Turn(request) | Data::Release(request) => encode_whole(request),
-        Data::Backup(request) => encode_whole(&**request),
-        Data::Track(request) => encode_whole(&**request),
-        Data::Scope(request) => request.to_command(),
-        Data::Part(part) => Envelope::encode_guarded(part.guard.as_ref(), part.options, &part.call),
+/// Encodes the next attempt of a request that travels as a command.
+fn encode_command(
+    work: &mut Work,
+    number: Option<(SessionId, u64)>,
+    ack_below: u64,
+    may_be_held: bool,
+) -> Option<Bytes> {
+    use data::Request::{Add, Backup, Flush, Keys, Query, Resolve, Scope, Track};
+    Some(match work {
+        Work::Request(Flush(flush)) => {
+            let (session, seq) = number?;
+            encode_whole(&Call::Flush { session, seq, ack_below, flush: flush.clone() })
+        }
+        Work::Request(Add(addition)) => {
+            let (session, seq) = number?;
+            encode_whole(&Call::Add { session, seq, ack_below, addition: addition.clone() })
+        }
+        Work::Request(Resolve(ticket, _)) | Work::Fence(ticket, _) => {
+            fence(ticket.session, ticket.seq, &ticket.key)
+        }
+        Work::Request(Query(query)) => encode_whole(query),
+        Work::Request(Keys(request)) | Work::Release(request) => encode_whole(request),
+        Work::Request(Backup(request)) => encode_whole(&**request),
+        Work::Request(Track(request)) => encode_whole(&**request),
+        Work::Request(Scope(request)) => request.to_command(),
+        Work::Request(_) => return None,
+        Work::Commit(coordinator) => coordinator.encode(number, ack_below),
+        Work::Large(run) => run.encode_decision(number?, ack_below)?,
+        Work::Forward(forward) => forward.encode(number?, ack_below, may_be_held),
+        Work::Open => RequestBody::command(&Command::OpenSession),
+        Work::Close => {
+            let (session, ack_below) = number?;
+            RequestBody::command(&Command::CloseSession { session, ack_below })
+        }
+        Work::Part(part) => Envelope::encode_guarded(part.guard.as_ref(), part.options, &part.call),
+        Work::LargeStep(step) => step.command.clone(),
     })
 }

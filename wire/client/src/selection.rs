@@ -14,10 +14,10 @@ use haystack_wire::Instant;
 use haystack_wire::message::directory::PartitionMap;
 
 use crate::conflict::ClusterConflict;
-use crate::operation::AdminTarget;
+use crate::data::{AdminTarget, Request};
 use crate::ops::{Op, Ops};
 use crate::servers::Servers;
-use crate::work::{Data, Work};
+use crate::work::Work;
 
 /// How long to wait for the remaining addresses after the first daemon has answered. This allows for one handshake
 /// retransmission.
@@ -64,12 +64,13 @@ impl Selection {
         }
         match &op.work {
             work if let Some(ticket) = work.resolves() => map.is_none_or(|map| map.cluster != ticket.cluster),
-            Work::Data(data) if matches!(**data, Data::Part(_)) => false,
+            Work::Part(_) | Work::Open | Work::Close => false,
+            Work::Request(Request::Admin(target, _)) => {
+                matches!(target, AdminTarget::Any) && op.attempts == 0
+            }
             // A write with a sequence number may have been applied, so it must finish in the cluster that it started
             // in.
-            Work::User(_) | Work::Data(_) => op.session.is_none(),
-            Work::Admin { target, .. } => matches!(target, AdminTarget::Any) && op.attempts == 0,
-            Work::Open | Work::Close => false,
+            _ => op.session.is_none(),
         }
     }
 

@@ -6,9 +6,8 @@ use haystack_wire::ids::{SessionId, Version};
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::Decision;
 
-use crate::data;
+use crate::completion::Answer;
 use crate::error::Error;
-use crate::operation::Answer;
 
 #[derive(Debug)]
 #[must_use]
@@ -20,7 +19,6 @@ pub(super) enum Step {
     /// Count a reply that another one has overtaken.
     Late,
     Answer(Answer),
-    DataAnswer(data::Answer),
     Fail(Error),
     /// Send another attempt, with the same sequence number.
     Reroute,

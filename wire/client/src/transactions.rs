@@ -7,18 +7,17 @@ use haystack_wire::ids::Version;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{TransactionId, Verdict};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::turn::TurnRequest;
+use haystack_wire::message::fetch::KeyRequest;
 
+use crate::completion::OpId;
 use crate::coordinator::{Coordinator, Phase};
-use crate::data::Answer;
 use crate::key::Key;
 use crate::ledger::Ledger;
-use crate::operation::OpId;
 use crate::ops::{Entry, Op, Ops, State};
 use crate::participants::{Locking, Participants};
 use crate::stats::AnswerTime;
 use crate::step::Step;
-use crate::work::Data;
+use crate::work::Work;
 
 /// New tries across partitions wait while this many participants are being locked or unlocked. This leaves room for
 /// the `Finish` and `Release` calls of all running tries.
@@ -27,7 +26,7 @@ pub(super) const PARTICIPANTS_MAX: usize = 16_384;
 /// What a try has held when it is replaced by the next one.
 pub(super) struct Restart {
     pub(super) next: Key,
-    pub(super) releases: Vec<TurnRequest>,
+    pub(super) releases: Vec<KeyRequest>,
     pub(super) participants: Option<Box<Participants>>,
 }
 
@@ -73,14 +72,15 @@ impl Transactions {
         }
         // The ID names the home and the sequence number, so a participant can fence the try without this client.
         let id = TransactionId { session, seq, home };
-        let mut participants = Participants::new(id, &coordinator.transaction, coordinator.is_overwrite, map);
+        let commit = &coordinator.commit;
+        let mut participants = Participants::new(id, &commit.transaction, commit.is_overwrite, map);
         let partitions = participants.partitions(map);
         coordinator.participant_count = partitions - 1;
         self.participating += coordinator.participant_count;
         participants.set_patience(partitions, answer_time.bound(), coordinator.slow_tries);
         let is_first_try = coordinator.id.is_none();
         // A turn may not cover all keys, and waiting for another key while holding the turn could deadlock.
-        if is_first_try && (partitions > 2 || coordinator.options.turn.is_some()) {
+        if is_first_try && (partitions > 2 || coordinator.commit.options.turn.is_some()) {
             participants.locking = Locking::Parallel;
         }
         coordinator.phase = Phase::Preparing;
@@ -105,7 +105,6 @@ impl Transactions {
         let participants = coordinator.participants.take();
         coordinator.phase = Phase::New;
         coordinator.local = coordinator.slots;
-        coordinator.refusal = None;
         self.participating -= core::mem::take(&mut coordinator.participant_count);
         // The next try waits for its first partition again, which could deadlock if it kept turns in later ones.
         let releases = coordinator.end_turn(map);
@@ -137,8 +136,8 @@ impl Transactions {
 
 /// The try that a request for a busy key belongs to, if it should restart before the servers recover its locks.
 pub(super) fn near_recovery(now: Instant, key: Key, ops: &mut Ops) -> Option<Key> {
-    let key = match ops.get(key)?.work.data()? {
-        Data::Part(part) => part.parent?,
+    let key = match &ops.get(key)?.work {
+        Work::Part(part) => part.parent?,
         _ => key,
     };
     // A try with an unanswered `Execute` may still commit, and a second try would then apply the transaction twice.
@@ -150,10 +149,10 @@ pub(super) fn near_recovery(now: Instant, key: Key, ops: &mut Ops) -> Option<Key
 pub(super) fn decide(mut entry: Entry<'_>, at: Version, verdict: Verdict, ledger: &mut Ledger) -> State {
     if let Some(coordinator) = entry.op.coordinator() {
         // The decision is in the home's log, so the caller may act on it before the participants have their updates.
-        if coordinator.is_optimistic() && matches!(verdict, Verdict::Then(_)) {
+        if coordinator.commit.is_optimistic && matches!(verdict, Verdict::Then(_)) {
             ledger.decided.push_back(coordinator.id.unwrap_or(entry.key.id()));
         }
-        coordinator.phase = Phase::Finishing(Box::new(Answer::Executed { at, verdict }));
+        coordinator.phase = Phase::Finishing(Box::new(coordinator.commit.form().of_verdict(at, verdict)));
     }
     let state = entry.op.state;
     entry.wait_in(State::Waiting);

@@ -12,7 +12,7 @@ use super::mtu::Mtu;
 use super::recv::Received;
 use super::rtt::{ACK_HOLD, LAZY_ACK_HOLD, Rtt};
 use super::stats::LinkStats;
-use crate::datagram::ConnectionId;
+use crate::datagram::{ConnectionId, Levels};
 use crate::keys::{KeyId, ResetToken};
 use crate::seal::Sealer;
 
@@ -66,6 +66,8 @@ pub(super) struct Agreed {
     pub(super) tx: Sealer,
     pub(super) rx: Sealer,
     pub(super) reset_token: Option<ResetToken>,
+    /// The feature levels that the remote has announced.
+    pub(super) levels: Option<Levels>,
 }
 
 /// An association and the state of its path.

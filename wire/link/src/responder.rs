@@ -133,6 +133,7 @@ impl Endpoint {
             tx,
             rx,
             reset_token: parameters.reset_token,
+            levels: parameters.levels,
         };
         let half = HalfOpen {
             agreed,

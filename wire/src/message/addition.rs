@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::data::{Failure, OpResult, Verdict};
 use super::format::{Blob, Checked, Fixed, Many, Pair, Plain, record, tagged};
 use super::limits::KEY_LIMIT;
 use super::rows::Type;
@@ -14,9 +15,7 @@ pub const WORD_BYTES_MAX: usize = 4096;
 const WORD: Blob = Blob(WORD_BYTES_MAX);
 
 /// What a `Call::Add` writes. The key keeps its deadline, and is created if it is absent.
-///
-/// The verdict has one `Number` result, which counts the new elements, or all elements of a list. It is `Failed`, and nothing
-/// has changed, if the key has another type. A leader refuses the call as `Forbidden` where a transaction would do better.
+/// A leader declines the call where a transaction would do better.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Addition {
@@ -46,6 +45,20 @@ impl Addition {
     /// The elements must be within [`ELEMENTS_MAX`] and [`WORD_BYTES_MAX`].
     pub const fn new(key: Bytes, elements: Elements) -> Self {
         Self { key, elements }
+    }
+
+    /// The stored verdict of an addition. `count` is the number of new elements, or of all elements of a list. It is `None`,
+    /// and nothing has changed, if the key has another type.
+    pub fn verdict(count: Option<u64>) -> Verdict {
+        count.map_or(Verdict::Failed(Failure::Empty), |it| {
+            Verdict::Then(vec![OpResult::Number(it.cast_signed())])
+        })
+    }
+
+    /// The inverse of [`Self::verdict`].
+    pub fn count_in(verdict: &Verdict) -> Option<u64> {
+        let Verdict::Then(results) = verdict else { return None };
+        if let [OpResult::Number(count)] = results[..] { Some(count.cast_unsigned()) } else { None }
     }
 
     /// The type of the collection.

@@ -16,7 +16,7 @@
 //! | 25 | A `large::LargeCall` follows |
 //! | 30, 31 | A `turn::Envelope`, within which 29 marks a filter |
 //! | 32 to 36, 47 to 50, 65 | A `data::Query` |
-//! | 37 to 39 | A `turn::TurnRequest` |
+//! | 37 to 39 | A `fetch::KeyRequest` |
 //! | 40 to 46, 52 to 54 | A `backup::BackupRequest` |
 //! | 56 | A `forward::ForwardRequest` follows |
 //! | 57 to 59 | A `download::DownloadRequest` |
@@ -29,7 +29,7 @@ mod codec;
 use bytes::Bytes;
 
 use super::backup::BackupReply;
-use super::data::{Listed, Response};
+use super::data::{Item, Listed, Response};
 use super::detached::DownloadReply;
 use super::directory::SlotRange;
 use super::large::LargeReply;
@@ -127,6 +127,13 @@ pub struct Versioned {
     pub value: Bytes,
     /// The value's version.
     pub version: Version,
+}
+
+impl From<Versioned> for Item {
+    /// The item of a reply that does not tell the time to live.
+    fn from(Versioned { value, version }: Versioned) -> Self {
+        Self { value, version, ttl_ms: None, date: None }
+    }
 }
 
 /// The answer to a [`Request`].
@@ -241,6 +248,23 @@ impl From<Response> for Outcome {
 }
 
 impl Outcome {
+    /// What stands for this outcome on a link without [`Feature::Reasons`](crate::level::Feature::Reasons), if that differs.
+    #[inline]
+    pub fn without_reasons(&self) -> Option<Self> {
+        match self {
+            Self::Refused(Refusal::Collection | Refusal::RestoreEnded | Refusal::Declined(_)) => {
+                Some(Self::Refused(Refusal::Forbidden))
+            }
+            Self::Response(response) => match **response {
+                Response::Tracker(token) => Some(Response::Count(token).into()),
+                Response::Progress(is_active) => Some(Response::Count(is_active.into()).into()),
+                Response::Ended => Some(Response::HistoryLost.into()),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
     /// Bytes of keys and values in a read result: a lower bound on the reply's size.
     pub fn payload(&self) -> usize {
         match self {
@@ -317,4 +341,41 @@ pub enum Refusal {
         /// The required number of replicas.
         needed: u32,
     },
+    /// A page with values holds a collection of the Redis port, which its reply cannot represent.
+    Collection,
+    /// The client was opened for a restore that has ended, or that another client has taken over.
+    RestoreEnded,
+    /// The write asked for a shortcut that the leader cannot take. Only the Redis gateway sends such writes.
+    #[doc(hidden)]
+    Declined(Decline),
+}
+
+impl Refusal {
+    /// Whether an equal request would be refused too.
+    #[doc(hidden)]
+    pub const fn is_final(&self) -> bool {
+        use Refusal::{Collection, Declined, Forbidden, Full, Malformed, RestoreEnded, TooLarge};
+        matches!(
+            self,
+            Full | TooLarge { .. } | Forbidden | Malformed | Collection | RestoreEnded | Declined(_)
+        )
+    }
+}
+
+/// Why a leader has declined a write.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decline {
+    /// The commit [is merged](super::turn::CommitOptions::is_merged), and one of its keys is watched.
+    Watched,
+    /// A key that the commit takes for [unclaimed](super::turn::CommitOptions::unclaimed) may have claims.
+    Claimed,
+    /// A key of the commit's [`Guard`](super::turn::Guard) may have been set.
+    Guard,
+    /// The commit [is immediate](super::turn::CommitOptions::is_immediate), and would wait or fail.
+    Contended,
+    /// The commit has predecessors, so a full partition cannot tell whether it fits.
+    Predecessors,
+    /// A transaction would do better than the [addition](super::addition).
+    Addition,
 }

@@ -591,4 +591,12 @@ pub enum Response {
         /// One excerpt for each key that holds a collection.
         excerpts: Vec<Excerpt>,
     },
+    /// The token of a [tracker](super::tracking).
+    Tracker(u64),
+    /// Whether bulk work is making progress in the partition.
+    Progress(bool),
+    /// A turn on [scopes](super::scope) has lasted since this log position.
+    Held(LogIndex),
+    /// The tracker or the turn on scopes has ended, or is unknown.
+    Ended,
 }

@@ -1,4 +1,4 @@
-//! The reads and turns that precede a commit (docs/internals/partitions.md#turns), as gateways and leaders see them.
+//! The reads and turns that precede a commit (docs/internals/partitions.md#turns).
 
 mod codec;
 
@@ -8,22 +8,25 @@ use super::data::Wanted;
 use super::rows::Selection;
 use crate::ids::LogIndex;
 
-/// A request about keys of one partition. It extends the released [`TurnRequest`](super::turn::TurnRequest), which
-/// describes the answers and the rights of the first three variants.
+/// A request about keys of one partition. It travels like a [`Query`](super::data::Query), and may be repeated.
+///
+/// `Fetch` needs the right to read, `Release` and `Progress` the right to write, and `Take` both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyRequest {
-    /// Reads keys.
+    /// Like [`Query::Observe`](super::data::Query::Observe), and also reads rows of collections.
     Fetch {
-        /// Whether the leader answers without confirming that it still leads.
+        /// Whether the leader answers without confirming that it still leads. The answer may then be stale, so a commit
+        /// or a second read must validate it.
         is_peek: bool,
         /// The keys to read.
         keys: Vec<Wanted>,
         /// What to read of them.
         selections: Vec<Selector>,
     },
-    /// Reserves keys, and then reads them.
+    /// Waits behind earlier writers of the keys, reserves them, and then reads them like `Fetch`. Other writes wait
+    /// until the holder commits, releases the turn or times out.
     Take {
-        /// A random number that identifies the turn.
+        /// A random number that identifies the turn. Only retries and renewals may repeat it in a partition.
         turn: u64,
         /// How long the keys stay reserved.
         hold: Hold,
@@ -32,25 +35,29 @@ pub enum KeyRequest {
         /// What to read of them.
         selections: Vec<Selector>,
     },
-    /// Ends or cancels a turn without a commit.
+    /// Ends or cancels a turn without a commit. Answered like an `Observe` of no keys.
     Release {
         /// The turn to end.
         turn: u64,
         /// Any key of the turn in this partition, for routing.
         key: Bytes,
     },
-    /// Asks whether a renewable turn or a large commit is making progress in the partition of this key. The answer is
-    /// [`Response::Count`](super::data::Response::Count) with 1 or 0. Needs feature level 5, and the right to write.
+    /// Asks whether a renewable turn or a large commit is making progress in the partition of this key. Answered by
+    /// [`Response::Progress`](super::data::Response::Progress).
     Progress(Bytes),
 }
 
 impl KeyRequest {
-    /// The keys that the partition must own.
+    /// Whether the answer may be stale.
+    pub const fn is_peek(&self) -> bool {
+        matches!(self, Self::Fetch { is_peek: true, .. } | Self::Release { .. } | Self::Progress(_))
+    }
+
+    /// The keys that the request names.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let (keys, key) = match self {
             Self::Fetch { keys, .. } | Self::Take { keys, .. } => (&keys[..], None),
-            Self::Release { key, .. } => (&[][..], Some(key)),
-            Self::Progress(_) => (&[][..], None),
+            Self::Release { key, .. } | Self::Progress(key) => (&[][..], Some(key)),
         };
         keys.iter().map(|wanted| &wanted.key).chain(key)
     }

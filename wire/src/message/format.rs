@@ -491,11 +491,13 @@ pub(crate) use extensible;
 
 /// Implements `Encode` and `Decode` for an enum. The encoding is a tag byte, then the variant's fields in the listed
 /// order.
+///
+/// Two variants may share a tag. The first then names a function that recognizes the bytes of its fields.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! tagged {
     ($name:ident {
-        $($tag:literal => $variant:ident
+        $($tag:literal $(if $follows:path)? => $variant:ident
             $({ $($field:ident: $format:expr),+ $(,)? })?
             $(($($inner:ident: $inner_format:expr),+))?
         ),+ $(,)?
@@ -540,7 +542,7 @@ macro_rules! tagged {
                 #[allow(unused_imports, reason = "an enum may have no fields")]
                 use $crate::message::format::Format as _;
                 Ok(match reader.u8(stringify!($name))? {
-                    $($tag => Self::$variant
+                    $($tag $(if $follows(reader.rest()))? => Self::$variant
                         $({ $($field: $format.get(
                             reader,
                             concat!(stringify!($name), "::", stringify!($variant), ".", stringify!($field)),

@@ -1,4 +1,4 @@
-//! The format of an edit's or an excerpt's metadata, which also tells a [long string](super::patch) from a collection.
+//! The format of an excerpt's metadata, which also tells a [long string](super::patch) from a collection.
 
 use bytes::{BufMut, Bytes};
 
@@ -11,15 +11,14 @@ const PREFIX: [u8; METADATA_BYTES_MAX] = [u8::MAX; METADATA_BYTES_MAX];
 /// On the wire, it starts with these: a length that exceeds every message, so earlier releases refuse it.
 const MARK: [u8; 4] = [0xbf, 0xff, 0xff, 0xff];
 
-pub(super) fn metadata_of(lengths: [u32; 2]) -> Bytes {
-    [&PREFIX[..], lengths.map(u32::to_be_bytes).as_flattened()].concat().into()
+pub(super) fn metadata_of(len: u32) -> Bytes {
+    [&PREFIX[..], &len.to_be_bytes()].concat().into()
 }
 
-/// The length and the growth in a string's metadata.
+/// The length in a string's metadata.
 #[inline]
-pub(super) fn lengths_in(metadata: &[u8]) -> Option<[u32; 2]> {
-    let ([len, growth], []) = metadata.strip_prefix(&PREFIX)?.as_chunks() else { return None };
-    Some([*len, *growth].map(u32::from_be_bytes))
+pub(super) fn len_in(metadata: &[u8]) -> Option<u32> {
+    metadata.strip_prefix(&PREFIX)?.try_into().ok().map(u32::from_be_bytes)
 }
 
 /// The format of the metadata of a collection or a string.
@@ -27,15 +26,17 @@ pub(super) struct Metadata;
 
 impl Format<Bytes> for Metadata {
     fn len(&self, value: &Bytes) -> usize {
-        match lengths_in(value) {
-            Some([len, growth]) => MARK.len() + Amount.len(&len) + Amount.len(&growth),
+        match len_in(value) {
+            Some(len) => MARK.len() + Amount.len(&len) + 1,
             None => Blob(METADATA_BYTES_MAX).len(value),
         }
     }
     fn put<B: BufMut>(&self, value: &Bytes, out: &mut B) {
-        let Some(lengths) = lengths_in(value) else { return Blob(METADATA_BYTES_MAX).put(value, out) };
+        let Some(len) = len_in(value) else { return Blob(METADATA_BYTES_MAX).put(value, out) };
         out.put_slice(&MARK);
-        lengths.iter().for_each(|length| Amount.put(length, out));
+        Amount.put(&len, out);
+        // Only a patch has a growth.
+        out.put_u8(0);
     }
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Bytes, DecodeError> {
         if !reader.rest().starts_with(&MARK) {
@@ -43,7 +44,7 @@ impl Format<Bytes> for Metadata {
         }
         reader.take(MARK.len(), field)?;
         let len = reader.size(LARGE_VALUE_LIMIT, field)?;
-        let growth = reader.size(len, field)?;
-        Ok(metadata_of([len as u32, growth as u32]))
+        reader.size(0, field)?;
+        Ok(metadata_of(len as u32))
     }
 }

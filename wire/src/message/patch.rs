@@ -1,13 +1,9 @@
 //! Reads and writes parts of long strings (daemon/store/src/rows/patch.rs).
 //!
-//! The client's API allows no new variant of [`Action`](super::data::Action) or [`Found`]. A [`Patch`] therefore travels as
-//! an [`Edit`], and [`Parts`] as an [`Excerpt`], with metadata that no collection can have.
+//! A [`Patch`] has the tag and the bytes of an edit of a `List` with `Base::Own`, and [`Parts`] travel as an [`Excerpt`]. Both
+//! have metadata that no collection can have: the bytes `bf ff ff ff`, followed by the string's length and growth as varints.
 //!
-//! On the wire, that metadata is the bytes `bf ff ff ff`, followed by the string's length and growth as varints. The type is
-//! `List`.
-//!
-//! - A patch is an edit with `Base::Own`. Each row is in `Index::Order`, has an offset of 4 bytes as its subkey, and holds
-//!   the bytes to write there.
+//! - Each run of a patch is a row in `Index::Order`, which has an offset of 4 bytes as its subkey.
 //! - A read asks for parts with `Selector::Parts`, for a key whose value it requests. The key's
 //!   `Select::Range` selections then count bytes, up to 1 MiB each.
 //! - For a string above 16 KiB, the answer has an empty value and an excerpt. Each range in it has an offset as its first
@@ -16,11 +12,14 @@
 //! A leader refuses a patch as `Malformed` if its key has another operation, or if it is part of a large commit. The patches
 //! of one transaction may add 3.5 MiB.
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 
 use super::expiry::Expiry;
-use super::metadata::{lengths_in, metadata_of};
-use super::rows::{Base, Edit, Excerpt, Found, Head, Index, Row, RowState, Type};
+use super::format::{Amount, Blob, Format, Many};
+use super::limits::LARGE_VALUE_LIMIT;
+use super::metadata::{len_in, metadata_of};
+use super::rows::{EDITED_ROWS_MAX, Excerpt, Found, Head, Index, ROW_BYTES_MAX, Row, Type};
+use crate::codec::{Decode, DecodeError, Encode, Reader};
 
 /// A string of up to this length is always returned whole.
 pub const WHOLE_BYTES_MAX: usize = 16 << 10;
@@ -45,37 +44,17 @@ pub struct Patch {
 }
 
 impl Patch {
-    /// Whether an edit stands for a patch.
-    #[inline]
-    pub fn is(edit: &Edit) -> bool {
-        lengths_in(&edit.metadata).is_some()
+    /// The type, the base and the mark of the metadata.
+    const START: [u8; 6] = [2, 2, 0xbf, 0xff, 0xff, 0xff];
+
+    /// Whether the bytes after the tag of an edit are those of a patch.
+    pub(super) fn matches(bytes: &[u8]) -> bool {
+        bytes.starts_with(&Self::START)
     }
 
-    /// The patch for which an edit stands, if any. Rows that are no valid runs are ignored.
-    #[inline]
-    pub fn of(edit: &Edit) -> Option<Self> {
-        let [len, growth] = lengths_in(&edit.metadata)?.map(|length| length as usize);
-        let run = |row: &RowState| {
-            let offset = u32::from_be_bytes(row.subkey[..].try_into().ok()?) as usize;
-            row.value.clone().filter(|bytes| offset + bytes.len() <= len).map(|bytes| (offset, bytes))
-        };
-        Some(Self { len, growth, expiry: edit.expiry, runs: edit.rows.iter().filter_map(run).collect() })
-    }
-
-    /// The edit that stands for this patch.
-    pub fn into_edit(self) -> Box<Edit> {
-        let row = |(offset, bytes): Run| RowState {
-            index: Index::Order,
-            subkey: Bytes::copy_from_slice(&(offset as u32).to_be_bytes()),
-            value: Some(bytes),
-        };
-        Box::new(Edit {
-            kind: Type::List,
-            base: Base::Own,
-            metadata: metadata_of([self.len as u32, self.growth as u32]),
-            expiry: self.expiry,
-            rows: self.runs.into_iter().map(row).collect(),
-        })
+    /// The index and the subkey of each row of the edit whose bytes the patch has.
+    pub fn encoded_rows(&self) -> impl Iterator<Item = (Index, [u8; 4])> {
+        self.runs.iter().map(|(offset, _)| (Index::Order, (*offset as u32).to_be_bytes()))
     }
 
     /// Whether a string of this length is not empty, and would gain no more than the patch's growth.
@@ -92,6 +71,58 @@ impl Patch {
     }
 }
 
+/// The format of a run.
+struct AsRow;
+
+const RUNS: Many<AsRow> = Many::of(EDITED_ROWS_MAX, 3, AsRow);
+const RUN_BYTES: Blob = Blob(ROW_BYTES_MAX);
+
+impl Format<Run> for AsRow {
+    fn len(&self, (_, bytes): &Run) -> usize {
+        7 + RUN_BYTES.len(bytes)
+    }
+    fn put<B: BufMut>(&self, (offset, bytes): &Run, out: &mut B) {
+        // The index, the length of the subkey, the subkey, and the flag of a value.
+        out.put_slice(&[2, 4]);
+        out.put_u32(*offset as u32);
+        out.put_u8(1);
+        RUN_BYTES.put(bytes, out);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Run, DecodeError> {
+        let &[2, 4, a, b, c, d, 1] = reader.take(7, field)? else { return Err(DecodeError::Invalid(field)) };
+        Ok((u32::from_be_bytes([a, b, c, d]) as usize, RUN_BYTES.get(reader, field)?))
+    }
+}
+
+impl Encode for Patch {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        out.put_slice(&Self::START);
+        Amount.put(&(self.len as u64), out);
+        Amount.put(&(self.growth as u64), out);
+        self.expiry.encode(out);
+        RUNS.put(&self.runs, out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        let lengths = Amount.len(&(self.len as u64)) + Amount.len(&(self.growth as u64));
+        Self::START.len() + lengths + self.expiry.encoded_len() + RUNS.len(&self.runs)
+    }
+}
+
+impl Decode for Patch {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        reader.take(Self::START.len(), "Patch")?;
+        let len = reader.size(LARGE_VALUE_LIMIT, "Patch.len")?;
+        let growth = reader.size(len, "Patch.growth")?;
+        let expiry = Expiry::decode(reader)?;
+        let runs: Vec<Run> = RUNS.get(reader, "Patch.runs")?;
+        if runs.iter().any(|(offset, bytes)| offset + bytes.len() > len) {
+            return Err(DecodeError::Invalid("Patch.runs"));
+        }
+        Ok(Self { len, growth, expiry, runs })
+    }
+}
+
 /// What a read returns in place of a long string's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parts {
@@ -104,7 +135,7 @@ pub struct Parts {
 impl Parts {
     /// The parts for which an excerpt stands, if any.
     pub fn of(excerpt: &Excerpt) -> Option<Self> {
-        let [len, _] = lengths_in(&excerpt.head.metadata)?;
+        let len = len_in(&excerpt.head.metadata)?;
         let run = |found: &Found| {
             let Found::Rows { first, rows, .. } = found else { return None };
             Some((*first as usize, rows.first()?.value.clone()))
@@ -114,7 +145,7 @@ impl Parts {
 
     /// The excerpt that stands for these parts of the key at this position.
     pub fn into_excerpt(self, key: u32) -> Excerpt {
-        let metadata = metadata_of([self.len as u32, 0]);
+        let metadata = metadata_of(self.len as u32);
         let found = |(offset, value): Run| Found::Rows {
             index: Index::Order,
             first: offset as u64,
@@ -129,7 +160,7 @@ impl Parts {
 mod tests {
     use super::*;
     use crate::codec::{decode_whole, encode_whole};
-    use crate::message::limits::{LARGE_VALUE_LIMIT, METADATA_BYTES_MAX};
+    use crate::message::data::Action;
 
     fn patch() -> Patch {
         Patch { len: 6, growth: 3, expiry: Expiry::Keep, runs: vec![(1, "xy".into()), (5, "z".into())] }
@@ -146,11 +177,11 @@ mod tests {
 
     #[test]
     fn patches_and_parts_keep_their_encodings() {
-        let bytes = encode_whole(&*patch().into_edit());
+        let bytes = encode_whole(&patch());
         let golden =
             b"\x02\x02\xbf\xff\xff\xff\x06\x03\x01\x02\x02\x04\0\0\0\x01\x01\x02xy\x02\x04\0\0\0\x05\x01\x01z";
         assert_eq!(bytes, &golden[..]);
-        assert_eq!(Patch::of(&decode_whole(&bytes, "edit").unwrap()), Some(patch()));
+        assert_eq!(decode_whole(&bytes, "patch"), Ok(patch()));
 
         let parts = Parts { len: 9, runs: vec![(7, "x".into())] };
         let bytes = encode_whole(&parts.clone().into_excerpt(3));
@@ -159,12 +190,10 @@ mod tests {
     }
 
     #[test]
-    fn no_collection_is_a_patch_and_no_patch_exceeds_its_length() {
-        let mut edit = patch().into_edit();
-        edit.metadata.truncate(METADATA_BYTES_MAX);
-        assert!(!Patch::is(&decode_whole(&encode_whole(&*edit), "edit").unwrap()));
-        assert_eq!(Patch::of(&Patch { len: 5, ..patch() }.into_edit()).unwrap().runs, [(1, "xy".into())]);
-        let long = Patch { len: LARGE_VALUE_LIMIT + 1, ..patch() }.into_edit();
-        assert!(decode_whole::<Edit>(&encode_whole(&*long), "edit").is_err());
+    fn no_patch_exceeds_its_length_or_the_longest_string() {
+        for (len, is_valid) in [(6, true), (5, false), (LARGE_VALUE_LIMIT + 1, false)] {
+            let action = Action::Patch(Box::new(Patch { len, ..patch() }));
+            assert_eq!(decode_whole(&encode_whole(&action), "action").ok(), is_valid.then_some(action));
+        }
     }
 }

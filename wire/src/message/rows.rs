@@ -4,7 +4,7 @@
 //! [`layout`](crate::layout) defines how each Redis type uses them.
 //!
 //! A leader refuses an edit as `Malformed` unless it is the only write to its key. It refuses a scan, or a `Query::List`
-//! with values, as `Forbidden` if the page holds a collection.
+//! with values, as `Collection` if the page holds a collection.
 //!
 //! The byte 255 precedes the head of a stream with consumer groups in an `Excerpt`, and a backup's `RowPage` with the rows
 //! of such groups. Clients that do not know consumer groups then fail instead of misreading the stream.
@@ -159,8 +159,7 @@ pub enum Base {
     Moved(Bytes),
 }
 
-/// Makes a key a collection, and changes its rows. The key gets a new version and an empty value. An edit may also
-/// stand for a patch of a string (`message::patch`).
+/// Makes a key a collection, and changes its rows. The key gets a new version and an empty value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edit {
     /// The collection's type.
@@ -336,7 +335,7 @@ record!(RowState { index: Plain, subkey: SUBKEY, value: Maybe(VALUE) });
 record!(Edit {
     kind: Plain,
     base: Plain,
-    metadata: Metadata,
+    metadata: Blob(METADATA_BYTES_MAX),
     expiry: Plain,
     rows: Many::of(EDITED_ROWS_MAX, 3, Plain)
 });

@@ -20,8 +20,8 @@ pub const KEYS_MAX: usize = 1024;
 /// A request about a turn in one partition. It travels like a [`Query`](super::data::Query) behind the byte 63, and may be
 /// repeated. It needs all rights.
 ///
-/// The answer is that of an `Observe` of no keys, or [`Response::HistoryLost`](super::data::Response::HistoryLost) if the
-/// turn has ended or is unknown. A turn is renewed and released like any other that is renewable.
+/// Answered by [`Response::Held`](super::data::Response::Held) or [`Response::Ended`](super::data::Response::Ended).
+/// A turn is renewed and released like any other that is renewable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScopeRequest {
     /// A random number that identifies the turn.

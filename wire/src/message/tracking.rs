@@ -1,8 +1,7 @@
 //! Tells a Redis gateway of changes to the keys that its clients cache (docs/internals/redis.md#client-side-caching).
 //!
 //! A *tracker* is volatile state of one leader. A request that names an unknown one is answered by
-//! [`Response::HistoryLost`](super::data::Response::HistoryLost), since changes may then have been missed. The other
-//! replies reuse existing responses too, because the client library has released their type as exhaustive.
+//! [`Response::Ended`](super::data::Response::Ended), since changes may then have been missed.
 
 use bytes::Bytes;
 
@@ -62,7 +61,7 @@ impl TrackRequest {
 /// What a [`TrackRequest`] does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Creates a tracker. Answered by a [`Response::Count`](super::data::Response::Count) that holds its token.
+    /// Creates a tracker. Answered by [`Response::Tracker`](super::data::Response::Tracker).
     ///
     /// The answer is `Response::TooManyWatchers` if the leader has no room for another tracker.
     Open {

@@ -1,15 +1,13 @@
-//! Requests for clients that read keys, compute, and then commit on condition that the keys are unchanged
+//! The options of clients that read keys, compute, and then commit on condition that the keys are unchanged
 //! (docs/internals/partitions.md#turns).
 //!
 //! None of this enters the log.
 
 use bytes::Bytes;
 
-use super::client::KEY_LIMIT;
-use super::data::{Call, KEYS_MAX, Wanted};
-use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
+use super::data::{Call, KEYS_MAX};
+use super::format::{Amount, Fixed, Flag, Many, Maybe, Plain, record};
 use super::large::LargeCall;
-use super::rows::{SELECTIONS_MAX, Selection};
 use crate::codec::{Decode as _, Encode as _, Reader, encode_whole};
 use crate::ids::LogIndex;
 use crate::key_filter::KeyFilter;
@@ -17,85 +15,23 @@ use crate::key_filter::KeyFilter;
 /// The longest time for which a leader reserves keys for a silent client.
 pub const HOLD_MAX_MS: u32 = 2000;
 
-const KEYS: Many<Plain> = Many::of(KEYS_MAX, 1, Plain);
-const SELECTIONS: Many<Plain> = Many::of(SELECTIONS_MAX, 3, Plain);
-
-/// A request about keys of one partition. It travels like a [`Query`](super::data::Query), and may be repeated.
-///
-/// `Fetch` needs the right to read, `Release` the right to write, and `Take` both.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TurnRequest {
-    /// Like [`Query::Observe`](super::data::Query::Observe), but if any key holds a collection, the answer is
-    /// [`Response::Fetched`](super::data::Response::Fetched).
-    Fetch {
-        /// Whether the leader answers without confirming that it still leads. The answer may then be stale, so a commit
-        /// or a second read must validate it.
-        is_peek: bool,
-        /// The keys to read.
-        keys: Vec<Wanted>,
-        /// The rows to read.
-        selections: Vec<Selection>,
-    },
-    /// Waits behind earlier writers of the keys, reserves them, and then reads them like `Fetch`. Other writes wait
-    /// until the holder commits, releases the turn or times out.
-    Take {
-        /// A random number that identifies the turn. Only retries of this request may repeat it in a partition.
-        turn: u64,
-        /// How long the keys stay reserved after the answer, up to [`HOLD_MAX_MS`].
-        hold_ms: u32,
-        /// The keys to reserve and read.
-        keys: Vec<Wanted>,
-        /// The rows to read.
-        selections: Vec<Selection>,
-    },
-    /// Ends or cancels a turn without a commit. Answered like an `Observe` of no keys.
-    Release {
-        /// The turn to end.
-        turn: u64,
-        /// Any key of the turn in this partition, for routing.
-        key: Bytes,
-    },
-}
-
-impl TurnRequest {
-    /// The keys that the request names.
-    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        let (keys, key) = match self {
-            Self::Fetch { keys, .. } | Self::Take { keys, .. } => (&keys[..], None),
-            Self::Release { key, .. } => (&[][..], Some(key)),
-        };
-        keys.iter().map(|wanted| &wanted.key).chain(key)
-    }
-
-    /// Whether the answer may be stale.
-    #[doc(hidden)]
-    pub const fn is_peek(&self) -> bool {
-        matches!(self, Self::Fetch { is_peek: true, .. } | Self::Release { .. })
-    }
-
-    /// Whether the bytes of a command are an encoded turn request, judged by their tag.
-    pub const fn matches(command: &[u8]) -> bool {
-        matches!(command, [37..=39, ..])
-    }
-}
-
 /// Options for a leader's admission of a transaction's `Prepare` and `Execute` calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CommitOptions {
     /// The turn that this commit uses and ends.
     pub turn: Option<u64>,
-    /// Whether the transaction merges independent writes. If one of its keys is watched, it is refused as `Forbidden`,
+    /// Whether the transaction merges independent writes. If one of its keys is watched, it is declined,
     /// because the watcher would see only the net change.
     pub is_merged: bool,
     /// Whether the call is refused as `Overloaded` instead of waiting for a lock or for another client's turn. A call
     /// that never waits cannot deadlock, so it may be sent out of slot order.
     ///
-    /// An `Execute` is refused as `Forbidden` instead, and also if a version that it tests has changed, or is about to.
+    /// An `Execute` is declined instead, and also if a version that it tests has changed, or is about to.
     pub is_immediate: bool,
     /// Whether the transaction takes elements out of a collection. It may then use up to half of a full node's overdraft, so
     /// that consumers can move or record what they take.
     pub is_draining: bool,
-    /// The call is refused as `Forbidden` if one of its keys matches this filter and may have [claims](crate::claims).
+    /// The call is declined if one of its keys matches this filter and may have [claims](crate::claims).
     pub unclaimed: KeyFilter,
 }
 
@@ -107,7 +43,7 @@ struct Header {
     is_draining: bool,
 }
 
-/// Asks a leader to refuse a call as `Forbidden` unless some of its keys have been absent ever since a read
+/// Asks a leader to decline a call unless some of its keys have been absent ever since a read
 /// (daemon/resp/src/execution/job/commit.rs).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Guard {
@@ -224,12 +160,6 @@ impl Envelope {
         is_valid.then_some(Self { options, call })
     }
 }
-
-tagged!(TurnRequest {
-    37 => Fetch { is_peek: Flag, keys: KEYS, selections: SELECTIONS },
-    38 => Take { turn: Fixed, hold_ms: Amount, keys: KEYS, selections: SELECTIONS },
-    39 => Release { turn: Fixed, key: Blob(KEY_LIMIT) },
-});
 
 record!(Guard { since: Plain, keys: Many::of(KEYS_MAX, 1, Amount) });
 record!(Header { turn: Maybe(Fixed), is_merged: Flag, is_immediate: Flag, is_draining: Flag });

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, SessionId};
-use haystack_wire::message::client::{BorrowedWrite, Refusal};
+use haystack_wire::message::client::{BorrowedWrite, Decline, Refusal};
 use haystack_wire::message::data::{Call, Condition, Observed, Test, unstamp};
 use haystack_wire::message::turn::Guard;
 use xxhash_rust::xxh3::xxh3_64;
@@ -57,10 +57,10 @@ impl Guards {
             let key = keys.get(*position as usize).ok_or(Refusal::Malformed)?;
             match store.keys().observe(key, false, store.clock()) {
                 Observed::Absent { unset_from } if unset_from <= guard.since => hashes.insert(xxh3_64(key)),
-                _ => return Err(Refusal::Forbidden),
+                _ => return Err(Refusal::Declined(Decline::Guard)),
             };
         }
-        self.check_unwritten(replica, writer, &hashes)
+        self.check_unwritten(replica, writer, &hashes, Decline::Guard)
     }
 
     /// Refuses an `Execute` that would probably fail its tests of versions. Safety does not depend on this, since the
@@ -82,11 +82,11 @@ impl Guards {
                 _ => false,
             };
             if has_changed {
-                return Err(Refusal::Forbidden);
+                return Err(Refusal::Declined(Decline::Contended));
             }
             hashes.insert(xxh3_64(key));
         }
-        self.check_unwritten(replica, (session, seq), &hashes)
+        self.check_unwritten(replica, (session, seq), &hashes, Decline::Contended)
     }
 
     /// Refuses a call if an unapplied entry may write a key with one of these hashes.
@@ -95,11 +95,12 @@ impl Guards {
         replica: &Replica,
         writer: (SessionId, u64),
         hashes: &BTreeSet<u64>,
+        reason: Decline,
     ) -> Result<(), Refusal> {
         self.catch_up(replica);
         // An earlier attempt of the same call is no conflict: at most one of them takes effect.
         let conflicts = |it: &Written| it.writer != Some(writer) && hashes.contains(&it.key_hash);
-        if self.written.iter().any(conflicts) { Err(Refusal::Forbidden) } else { Ok(()) }
+        if self.written.iter().any(conflicts) { Err(Refusal::Declined(reason)) } else { Ok(()) }
     }
 
     /// Whether an unapplied entry other than an addition may write the key.

@@ -12,7 +12,9 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, SessionId};
 use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
-use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, RequestBody};
+use haystack_wire::message::client::{
+    BorrowedChange, BorrowedWrite, Command, Decline, Outcome, Refusal, RequestBody,
+};
 use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
 use haystack_wire::message::fetch::{Hold, KeyRequest};
 use haystack_wire::message::large::{LargeCall, LargeReply};
@@ -263,7 +265,10 @@ impl Requests {
         else {
             return cx.refuse(reply_to, id, Refusal::Malformed);
         };
-        if let Some(refusal) = request.keys().find_map(|key| store.rows().check_owned(key).err()) {
+        // The key of an inquiry only routes it.
+        if !matches!(request, KeyRequest::Progress(_))
+            && let Some(refusal) = request.keys().find_map(|key| store.rows().check_owned(key).err())
+        {
             return cx.refuse(reply_to, id, cx.replica.with_epoch(refusal));
         }
         match request {
@@ -289,7 +294,7 @@ impl Requests {
             KeyRequest::Progress(_) => {
                 let is_active =
                     has_large_commit || self.turns.as_ref().is_some_and(|turns| turns.has_renewable());
-                cx.reply(reply_to, id, Response::Count(is_active.into()).into());
+                cx.reply(reply_to, id, Response::Progress(is_active).into());
             }
             KeyRequest::Release { turn, .. } => {
                 self.turns.get_or_insert_default().end_turn(cx, turn);
@@ -329,7 +334,7 @@ impl Requests {
             Ok(Admitted::Append(_) | Admitted::Wait(_))
                 if options.is_merged && writes_watched_key(cx.replica, command, self.subscribe_end()) =>
             {
-                Err(Refusal::Forbidden)
+                Err(Refusal::Declined(Decline::Watched))
             }
             Ok(Admitted::Append(_))
                 if !options.unclaimed.is_empty()
@@ -341,10 +346,10 @@ impl Requests {
                         )
                     }) =>
             {
-                Err(Refusal::Forbidden)
+                Err(Refusal::Declined(Decline::Claimed))
             }
             Ok(Admitted::Append(_)) if Call::is_add(command) && self.meets_other_writers(cx, command) => {
-                Err(Refusal::Forbidden)
+                Err(Refusal::Declined(Decline::Addition))
             }
             // Only a lock in its scopes makes admission refuse a flush in this way.
             Err(Refusal::Overloaded) if Call::is_flush(command) => Ok(Admitted::Wait(Bytes::new())),
@@ -402,7 +407,8 @@ impl Requests {
             } else if turns.is_obsolete(writer) || is_blocked && options.is_immediate {
                 // The client would repeat an `Execute` after `Overloaded`, and so wait after all.
                 let is_final = options.is_immediate && Call::is_execute(command);
-                verdict = Err(if is_final { Refusal::Forbidden } else { Refusal::Overloaded });
+                verdict =
+                    Err(if is_final { Refusal::Declined(Decline::Contended) } else { Refusal::Overloaded });
             } else if is_blocked {
                 // The turn does not cover all keys of this commit. Holding some while waiting for others could deadlock.
                 if let Some(turn) = options.turn {

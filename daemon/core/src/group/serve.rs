@@ -177,7 +177,7 @@ pub(super) fn evaluate(
                 }
                 // These replies cannot hold rows, so a dump or backup would store the collection as an empty string.
                 (Page::Entries(entries, _), _) if values && entries.iter().any(is_collection) => {
-                    Outcome::Refused(Refusal::Forbidden)
+                    Outcome::Refused(Refusal::Collection)
                 }
                 (Page::Entries(entries, more), Some(_)) => Response::Page { at, entries, more }.into(),
                 (Page::Entries(entries, more), None) => {

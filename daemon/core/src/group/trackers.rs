@@ -180,7 +180,7 @@ impl Trackers {
             Step::Add { token, number, .. }
                 if self.by_token.get_mut(&token).is_some_and(|it| it.repeats(number)) =>
             {
-                Some(Response::Count(token))
+                Some(Response::Tracker(token))
             }
             Step::Add { token, keys, prefixes, .. } => Some(self.add(cx, token, &keys, prefixes)),
             Step::Poll { token, from, wait_ms } => self.hold(cx, (reply_to, id), token, from, wait_ms),
@@ -198,7 +198,7 @@ impl Trackers {
         let deadline = cx.now + IDLE_MAX;
         self.review_at = self.review_at.min(deadline);
         self.by_token.entry(token).or_insert_with(|| Tracker { deadline, ..Tracker::default() });
-        Response::Count(token)
+        Response::Tracker(token)
     }
 
     fn add(
@@ -209,7 +209,7 @@ impl Trackers {
         prefixes: Option<Prefixes>,
     ) -> Response {
         let (Some(tracker), Some(store)) = (self.by_token.get_mut(&token), cx.replica.store()) else {
-            return Response::HistoryLost;
+            return Response::Ended;
         };
         if let Some(prefixes) = prefixes.filter(|new| new.generation > tracker.prefixes.generation) {
             tracker.set_prefixes(prefixes);
@@ -224,7 +224,7 @@ impl Trackers {
                 None => tracker.keys += usize::from(self.keys.insert((tracking_hash(&cached.key), token))),
             }
         }
-        Response::Count(token)
+        Response::Tracker(token)
     }
 
     fn hold(
@@ -235,7 +235,7 @@ impl Trackers {
         from: u64,
         wait_ms: u32,
     ) -> Option<Response> {
-        let Some(tracker) = self.by_token.get_mut(&token) else { return Some(Response::HistoryLost) };
+        let Some(tracker) = self.by_token.get_mut(&token) else { return Some(Response::Ended) };
         tracker.acknowledge(from);
         // Either poll may be a delayed copy. If the gateway waits for the replaced one, this makes it poll again.
         if let Some((reply_to, id)) = tracker.poll.replace(poll) {
@@ -260,7 +260,7 @@ impl Trackers {
         });
         journal.clear();
         if is_complete.is_none() {
-            self.clear().for_each(|(reply_to, id)| cx.reply(reply_to, id, Response::HistoryLost.into()));
+            self.clear().for_each(|(reply_to, id)| cx.reply(reply_to, id, Response::Ended.into()));
         } else if has_news {
             self.tend(cx);
         }
@@ -294,7 +294,7 @@ impl Trackers {
         {
             self.broadcasting.remove(&token);
             if let Some((reply_to, id)) = self.by_token.remove(&token).and_then(|tracker| tracker.poll) {
-                cx.reply(reply_to, id, Response::HistoryLost.into());
+                cx.reply(reply_to, id, Response::Ended.into());
             }
         }
         for tracker in self.by_token.values_mut().filter(|tracker| !tracker.changes.is_empty()) {

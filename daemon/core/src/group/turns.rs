@@ -74,7 +74,7 @@ pub(super) fn resubmit(cx: &mut Context<'_>, reply_to: ReplyTo, id: u64, command
 
 /// The answer to a request about a turn on scopes, which has lasted since this log index or has ended.
 pub(super) fn scope_reply(granted_at: Option<LogIndex>) -> Outcome {
-    granted_at.map_or(Response::HistoryLost, |at| Response::Observed { at, keys: Vec::new() }).into()
+    granted_at.map_or(Response::Ended, Response::Held).into()
 }
 
 impl Turns {

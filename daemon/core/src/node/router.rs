@@ -9,6 +9,7 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::keys::Rights;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RouteHint};
@@ -86,6 +87,9 @@ impl Latencies {
                 | Response::Fetched { .. }
                 | Response::Observed { .. }
                 | Response::Count(_)
+                | Response::Tracker(_)
+                | Response::Progress(_)
+                | Response::Held(_)
                 | Response::Page { .. }
                 | Response::TypedPage { .. }
                 | Response::Census(_)
@@ -93,7 +97,9 @@ impl Latencies {
                 Response::Prepared(_) | Response::Finished { .. } | Response::Recovered { .. } => {
                     &mut self.writes
                 }
-                Response::TooLarge | Response::HistoryLost | Response::TooManyWatchers => &mut self.refused,
+                Response::TooLarge | Response::HistoryLost | Response::Ended | Response::TooManyWatchers => {
+                    &mut self.refused
+                }
                 // Watches are long polls, so their latency is not recorded.
                 Response::Changes { .. } | Response::TypedChanges { .. } | Response::Woken(_) => return,
             },
@@ -352,7 +358,7 @@ impl Router {
         reply: &Reply,
     ) -> bool {
         let Requester::Client(link) = Requester::of(to) else { return false };
-        if link == LOCAL || to.downloads {
+        if link == LOCAL || to.downloads || reply.outcome.without_reasons().is_some() {
             return false;
         }
         self.latencies.record(now, to, &reply.outcome);
@@ -360,7 +366,14 @@ impl Router {
         true
     }
 
-    fn send_reply(&mut self, transport: &mut Transport, to: Requester, reply: Reply) {
+    fn send_reply(&mut self, transport: &mut Transport, to: Requester, mut reply: Reply) {
+        let (Requester::Client(link) | Requester::Peer(link, _)) = to;
+        // The previous release would drop a reply that it cannot decode, also if it only passes that on.
+        if let Some(older) = reply.outcome.without_reasons()
+            && !transport.endpoint().common_level(link).is_some_and(|it| Level::new(it).has(Feature::Reasons))
+        {
+            reply.outcome = older;
+        }
         match to {
             // Refusals are dropped, because the calling group retries on a timer.
             Requester::Client(LOCAL) => {

@@ -630,6 +630,7 @@ impl Gateway {
                     Owner::PubSub(request) => pubsub.handle_answer(backend, request, outcome),
                     Owner::Tracker(request) => tracking.handle_answer(now, request, outcome),
                     Owner::Inquiry(group) => executor.activity.handle_answer(now, group, &outcome),
+                    Owner::Survey(id) => self.shared.surveys.answers.push((id, outcome)),
                     Owner::Probe(group) => self.handle_probe(group),
                     Owner::Wait(id) => executor.waiters.handle_answer(now, id, &outcome),
                     Owner::Part(Reader::Orphans, tag) => blocking.find_orphans(backend, Some((tag, outcome))),

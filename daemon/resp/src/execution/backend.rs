@@ -3,13 +3,12 @@
 mod large_edits;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client_core::data::{Answer, Request, Riders};
-use haystack_client_core::{self as core, AdminTarget, Client, Error, OpId, Operation, Ticket, Usage};
+use haystack_client_core::data::{Answer, Commit, Control, Form, Request};
+use haystack_client_core::{AdminTarget, Client, Completion, Error, OpId, Ticket, Usage};
 use haystack_commands::limits::{Limits, TIMEOUT};
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Limit, LimitError, Reply};
@@ -21,14 +20,11 @@ use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR, SlotRange};
 use haystack_wire::message::caches::CacheRules;
-use haystack_wire::message::client::{Refusal, Versioned};
-use haystack_wire::message::data::{
-    Action, Expiry, Feed, Item, Op, OpResult, Query, Transaction, UNCOMMITTED, Verdict,
-};
+use haystack_wire::message::client::{Decline, Refusal};
+use haystack_wire::message::data::{Action, Expiry, Feed, Query, Transaction, UNCOMMITTED, Verdict};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::scope::Step;
-use haystack_wire::message::shared::Change;
 use haystack_wire::message::turn::CommitOptions;
 use haystack_wire::rng::Rng;
 use haystack_wire::slot::{SLOTS, slot_of};
@@ -99,6 +95,8 @@ pub(crate) enum Owner {
     Part(Reader, usize),
     PubSub(PubSubRequest),
     Tracker(TrackerRequest),
+    /// The ID of a question to another daemon.
+    Survey(u64),
     /// The ID of a query that waits for the keys of blocked clients.
     Wait(u64),
     /// A read that follows a job's round with this number, to tell whether that round waits for a key.
@@ -174,8 +172,8 @@ pub(crate) enum Failure {
     Split,
     /// Nothing was applied, and the merged commands must run separately.
     Unmergeable,
-    /// Nothing was applied, because the commit ignored claims that its keys may have.
-    Claimed,
+    /// Nothing was applied, because a leader has declined the write.
+    Declined(Decline),
     /// The command did not run, because it was queued behind one that failed.
     Skipped,
     /// Nothing was applied, because the command could have overtaken an uncertain write of its connection.
@@ -221,16 +219,14 @@ enum Purpose {
     Read,
     /// A read that does not show whether the partition has a majority.
     Peek,
-    Write {
-        is_guarded: bool,
-        /// Whether the leaders were asked to refuse keys with claims.
-        checks_claims: bool,
-    },
+    Write(Form),
     /// A final attempt to learn a write's outcome before the client is answered.
     Settle(Ticket),
     Resolve(UncertainWrite),
     /// A change of the shared configuration.
     Configure,
+    /// A question to another daemon.
+    Inspect,
 }
 
 #[derive(Debug)]
@@ -271,7 +267,7 @@ pub(crate) struct Backend {
     /// The configured timeout. In the bulk lane it applies to each request, and not to a whole unit.
     pub(crate) timeout: Duration,
     flights: IdMap<OpId, Flight>,
-    large_edits: LargeEdits<Owner, (Request, bool, Deadline)>,
+    large_edits: LargeEdits<Owner, (Commit, Deadline)>,
     ended: VecDeque<(Owner, Outcome)>,
     /// The results of direct commits with messages. They come last, so that their counts reflect the roster pages that arrived with them.
     posted: VecDeque<(Owner, Outcome)>,
@@ -344,6 +340,8 @@ impl Failure {
         let refused = |limit: Limit| limit.error(format!("ERR {error}"));
         match error {
             Error::Usage(Usage::NoPartition { .. }) => Self::Split,
+            Error::Refused(Refusal::Declined(Decline::Watched)) => Self::Unmergeable,
+            Error::Refused(Refusal::Declined(reason)) => Self::Declined(reason),
             Error::Refused(Refusal::Full) => Limit::StoreFull.error(obstacles.full(map)),
             Error::Refused(Refusal::NotReady) => Self::timeout(obstacles.not_ready()),
             Error::Refused(Refusal::Malformed) => Self::level_too_low(),
@@ -372,7 +370,7 @@ impl Failure {
         match self {
             Self::Unavailable(reason) => Reply::error(format!("{code} the command had no effect: {reason}")),
             Self::Split => Self::timeout("a partition was split").reply_as(code),
-            Self::Unmergeable | Self::Claimed => {
+            Self::Unmergeable | Self::Declined(_) => {
                 Self::timeout("its batch could not be retried").reply_as(code)
             }
             Self::Skipped => Self::timeout("an earlier command of its pipeline failed").reply_as(code),
@@ -393,35 +391,9 @@ impl Failure {
     }
 }
 
-/// A plain PUT or GET is cheaper than the equivalent transaction. If the request has such a form, this moves its key and
-/// value out.
-fn take_plain(request: &mut Request) -> Option<Operation> {
-    let Request::Transaction(transaction) = request else { return None };
-    transaction.as_single()?;
-    match &mut transaction.then[0] {
-        Op { key, action: Action::Put { value, expiry: Expiry::Never } } => {
-            Some(Operation::put(take(key), take(value)))
-        }
-        Op { key, action: Action::Get } => Some(Operation::get(take(key))),
-        _ => None,
-    }
-}
-
-/// Converts a plain PUT or GET answer to a transaction's answer. It lacks the PUT's previous version and the GET's time
-/// to live.
-fn from_plain(answer: core::Answer) -> Result<Answer, Error> {
-    let item = |Versioned { value, version }| Item { value, version, ttl_ms: None, date: None };
-    let (at, result) = match answer {
-        core::Answer::Applied { at, .. } => (at, OpResult::Done { previous: None }),
-        core::Answer::Read { found, .. } => (UNCOMMITTED, OpResult::Got(found.map(item))),
-        _ => return Err(Error::Protocol("not the answer to a PUT or GET".to_owned())),
-    };
-    Ok(Answer::Executed { at, verdict: Verdict::Then(vec![result]) })
-}
-
 /// Converts the answer to a change of the shared configuration that may be repeated.
-fn from_admin(outcome: Result<core::Answer, Error>) -> Outcome {
-    let Ok(core::Answer::Admin(reply)) = outcome else { return Err(Failure::Uncertain(None)) };
+fn from_admin(outcome: Result<Answer, Error>) -> Outcome {
+    let Ok(Answer::Admin(reply)) = outcome else { return Err(Failure::Uncertain(None)) };
     match *reply {
         AdminReply::Done(_) => Ok(APPLIED),
         AdminReply::Again(why) => Err(Failure::Unavailable(why)),
@@ -500,33 +472,18 @@ impl Backend {
         if self.limits.policy().times_each_request { (self.now + self.timeout).into() } else { of_unit }
     }
 
-    /// If one of the absent keys may have been set since its read, the answer is [`Answer::NeverApplies`]. Returns the
-    /// client's operation if it has started at once.
-    pub(super) fn commit(
-        &mut self,
-        owner: Owner,
-        transaction: Transaction,
-        (options, is_overwrite): (CommitOptions, bool),
-        riders: Option<Box<Riders>>,
-        deadline: Deadline,
-    ) -> Option<OpId> {
+    /// Returns the client's operation if it has started at once.
+    pub(super) fn commit(&mut self, owner: Owner, commit: Commit, deadline: Deadline) -> Option<OpId> {
         let deadline = self.deadline(deadline);
-        mutate!(self, MergeIgnoresWatchers => let options = CommitOptions { is_merged: false, ..options });
-        let rows: usize = transaction.then.iter().map(|op| op.action.edited_rows()).sum();
-        let is_large = rows >= LARGE_ROWS_MIN && self.now < deadline.attempt;
-        let home = self.client.map().filter(|_| is_large).and_then(|map| map.group_of(transaction.home()?.1));
-        let is_plain = options == CommitOptions::default();
-        let request = match riders {
-            Some(riders) => Request::CommitWith(transaction, options, riders),
-            None if is_plain => Request::Transaction(transaction),
-            None => Request::Commit(transaction, options),
-        };
-        if !is_large {
-            return self.submit_as(owner, request, is_overwrite, deadline);
+        mutate!(self, MergeIgnoresWatchers => let commit = Commit { options: CommitOptions { is_merged: false, ..commit.options }, ..commit });
+        let rows: usize = commit.transaction.then.iter().map(|op| op.action.edited_rows()).sum();
+        if rows < LARGE_ROWS_MIN || deadline.attempt <= self.now {
+            return self.start(owner, commit.into(), deadline);
         }
+        let home = commit.transaction.home().and_then(|(key, _)| self.partition(key));
         // A commit that started just before its deadline would probably end with an unknown outcome.
         let until = deadline.attempt - deadline.attempt.saturating_since(self.now) / 3;
-        self.large_edits.push(owner, home, rows, until, (request, is_overwrite, deadline));
+        self.large_edits.push(owner, home, rows, until, (commit, deadline));
         self.start_large_edits();
         None
     }
@@ -537,9 +494,7 @@ impl Backend {
             && let Some((owner, ready)) = self.large_edits.poll(self.now)
         {
             match ready {
-                Some((request, is_overwrite, deadline)) => {
-                    self.submit_as(owner, request, is_overwrite, deadline);
-                }
+                Some((commit, deadline)) => _ = self.start(owner, commit.into(), deadline),
                 None => self.fail(owner, Failure::timeout("too many large writes were ahead of it")),
             }
         }
@@ -551,59 +506,39 @@ impl Backend {
     }
 
     pub(crate) fn submit(&mut self, owner: Owner, request: Request, deadline: impl Into<Deadline>) {
-        self.submit_as(owner, request, false, deadline.into());
+        self.start(owner, request, deadline.into());
     }
 
-    fn submit_as(
-        &mut self,
-        owner: Owner,
-        mut request: Request,
-        is_overwrite: bool,
-        deadline: Deadline,
-    ) -> Option<OpId> {
+    fn start(&mut self, owner: Owner, request: Request, deadline: Deadline) -> Option<OpId> {
         let now = self.now;
         let Deadline { attempt, outcome: deadline } = self.deadline(deadline);
         if attempt <= now {
             self.fail(owner, Failure::timeout("its keys were busy or unavailable for too long"));
             return None;
         }
-        let (transaction, options, riders) = match &request {
-            Request::Transaction(transaction) => (Some(transaction), None, None),
-            Request::Commit(transaction, options) => (Some(transaction), Some(options), None),
-            Request::CommitWith(transaction, options, riders) => {
-                (Some(transaction), Some(options), Some(riders))
-            }
-            Request::Large(commit) => (Some(&commit.transaction), None, None),
-            Request::Scoped(scoped) => (Some(&scoped.commit.transaction), None, None),
-            _ => (None, None, None),
-        };
-        let write = Purpose::Write {
-            is_guarded: riders.is_some_and(|it| !it.absences.is_empty()),
-            checks_claims: options.is_some_and(|it| !it.unclaimed.is_empty()),
-        };
+        let write = Purpose::Write(request.form());
         let leaving = |share: u32| attempt.min(deadline - deadline.saturating_since(now) / share);
         let (purpose, until) = match &request {
-            Request::Large(_) | Request::Scoped(_) => (write, attempt),
+            Request::Write(_) | Request::Add(_) | Request::Flush(_) => (write, leaving(RESOLVE_SHARE)),
+            Request::Commit(commit) if commit.writes() => (write, leaving(RESOLVE_SHARE)),
+            Request::Large(_) => (write, attempt),
             // The client fences the unit by itself if the leader fails, so less time is reserved for that.
             Request::Forward { .. } => (write, leaving(2 * RESOLVE_SHARE)),
-            _ if transaction.is_some_and(|it| !it.is_read_only()) => (write, leaving(RESOLVE_SHARE)),
-            // With predecessors, even a read has a number, which must be fenced after a timeout.
-            _ if riders.is_some_and(|it| !it.after.is_empty()) => (write, leaving(RESOLVE_SHARE)),
-            Request::Turn(read) if read.is_peek() => (Purpose::Peek, attempt),
+            Request::Keys(read) if read.is_peek() => (Purpose::Peek, attempt),
             // A leader grants scopes without a majority.
             Request::Scope(request) if matches!(request.step, Step::Take { .. }) => (Purpose::Peek, attempt),
             _ if owner.only_peeks() => (Purpose::Peek, attempt),
             _ => (Purpose::Read, attempt),
         };
-        let post = transaction
-            .and_then(Transaction::post)
+        let post = match &request {
+            Request::Commit(commit) => commit.transaction.post(),
+            Request::Large(commit) => commit.transaction.post(),
+            _ => None,
+        };
+        let post = post
             .filter(|(_, feed, _)| *feed == Feed::Messages)
             .map(|(key, _, payload)| Box::new((key.clone(), payload.clone())));
-        let submitted = match take_plain(&mut request) {
-            Some(operation) => self.client.submit(now, operation, until),
-            None => self.client.submit_data_as(now, request, is_overwrite, until),
-        };
-        match submitted {
+        match self.client.submit(now, request, until) {
             Ok(op) => {
                 self.track(op, Flight { owner, purpose, post, deadline });
                 Some(op)
@@ -620,7 +555,7 @@ impl Backend {
     pub(super) fn inquire(&mut self, owner: Owner, slot: Slot, deadline: Instant) {
         // The tag of a slot's claims is a key in that slot.
         let inquiry = KeyRequest::Progress(Bytes::copy_from_slice(&claims_tag(slot)));
-        self.submit(owner, Request::from(inquiry), deadline);
+        self.submit(owner, Request::Keys(inquiry), deadline);
     }
 
     /// The time for an inquiry after a request has timed out. It is short, since the partition may be down.
@@ -628,11 +563,18 @@ impl Backend {
         (self.timeout / RESOLVE_SHARE).max(self.client.answer_time().smoothed() * 4).min(self.timeout)
     }
 
-    /// Asks the coordinator for a change of the shared configuration.
-    pub(crate) fn configure(&mut self, owner: Owner, change: Change, deadline: Instant) {
-        match self.client.submit_configure(self.now, AdminTarget::Any, change, deadline) {
-            Ok(op) => self.track(op, Flight { owner, purpose: Purpose::Configure, post: None, deadline }),
-            Err(error) => self.ended.push_back((owner, from_admin(Err(error)))),
+    /// Sends a request to a daemon.
+    pub(crate) fn ask(&mut self, owner: Owner, target: AdminTarget, request: Control, deadline: Instant) {
+        let purpose =
+            if matches!(request, Control::Configure(_)) { Purpose::Configure } else { Purpose::Inspect };
+        let flight = Flight { owner, purpose, post: None, deadline };
+        self.send(Request::Admin(target, request), flight);
+    }
+
+    fn send(&mut self, request: Request, flight: Flight) {
+        match self.client.submit(self.now, request, flight.deadline) {
+            Ok(op) => self.track(op, flight),
+            Err(error) => self.end(flight, Err(error)),
         }
     }
 
@@ -651,7 +593,7 @@ impl Backend {
             return self.fail(owner, Failure::cancelled());
         }
         let is_its_write =
-            |flight: &Flight| flight.owner == owner && matches!(flight.purpose, Purpose::Write { .. });
+            |flight: &Flight| flight.owner == owner && matches!(flight.purpose, Purpose::Write(_));
         for (op, _) in self.flights.iter().filter(|(_, flight)| is_its_write(flight)) {
             self.client.give_up(self.now, *op);
         }
@@ -660,7 +602,7 @@ impl Backend {
     /// Stops waiting for all writes. Each is fenced first, so a second call ends it as uncertain.
     pub(crate) fn give_up_writes(&mut self) {
         for (op, flight) in &self.flights {
-            if matches!(flight.purpose, Purpose::Write { .. } | Purpose::Settle(_)) {
+            if matches!(flight.purpose, Purpose::Write(_) | Purpose::Settle(_)) {
                 self.client.give_up(self.now, *op);
             }
         }
@@ -696,8 +638,8 @@ impl Backend {
     /// Lets the key's partition drop the replies that it has cached for this gateway. Only a later write acknowledges
     /// them, so this sends one that changes nothing. If it fails, the next write has the same effect.
     pub(super) fn acknowledge(&mut self, key: Bytes) {
-        let request = Request::Transaction(Transaction::single(key, Action::Expire(Expiry::Keep)));
-        let _ = self.client.submit_data(self.now, request, self.now + TIMEOUT);
+        let request = Transaction::single(key, Action::Expire(Expiry::Keep));
+        let _ = self.client.submit(self.now, request, self.now + TIMEOUT);
     }
 
     pub(crate) fn uncertain_write(&self, id: u64) -> Option<UncertainWrite> {
@@ -713,52 +655,25 @@ impl Backend {
         let known = self.tickets.read().get(&uncertain.id).and_then(|(_, answer)| answer.clone());
         match known {
             Some(answer) => self.ended.push_back((owner, Ok(answer))),
-            None => self.fence(
-                uncertain.ticket.clone(),
+            None => self.send(
+                Request::Resolve(uncertain.ticket.clone(), Form::Transaction),
                 Flight { owner, purpose: Purpose::Resolve(uncertain), post: None, deadline },
             ),
-        }
-    }
-
-    fn fence(&mut self, ticket: Ticket, flight: Flight) {
-        match self.client.submit_data(self.now, Request::Resolve(ticket), flight.deadline) {
-            Ok(op) => self.track(op, flight),
-            Err(error) => self.end(flight, Err(error)),
         }
     }
 
     /// Returns the result of a finished request.
     pub(crate) fn poll(&mut self) -> Option<(Owner, Outcome)> {
         while self.ended.is_empty() {
-            let (op, group, outcome) = match self.client.poll_completion() {
-                Some(core::Completion { op, group: GroupId::DIRECTORY, outcome, .. })
-                    if let Some(&Flight { owner, purpose: Purpose::Configure, .. }) =
-                        self.flights.get(&op) =>
-                {
-                    self.flights.swap_remove(&op);
-                    return Some((owner, from_admin(outcome)));
-                }
-                Some(completion) => {
-                    (completion.op, completion.group, completion.outcome.and_then(from_plain))
-                }
-                None => match self.client.poll_data_completion() {
-                    Some(completion) => {
-                        let outcome = match (completion.outcome, completion.receipt) {
-                            (Ok(Answer::Forwarded(report)), Some(index)) => {
-                                Ok(Answer::Forwarded(with_position(&report, index)))
-                            }
-                            (outcome, _) => outcome,
-                        };
-                        (completion.op, completion.group, outcome)
-                    }
-                    None => return self.poll_decided().or_else(|| self.posted.pop_front()),
-                },
+            let Some(Completion { op, group, outcome, .. }) = self.client.poll_completion() else {
+                return self.poll_decided().or_else(|| self.posted.pop_front());
             };
             if let Some(flight) = self.flights.swap_remove(&op) {
                 self.background -= usize::from(flight.owner.is_background());
                 match &outcome {
                     // An executor can answer without a majority.
-                    Ok(Answer::Forwarded(_)) => {}
+                    Ok(Answer::Forwarded(..)) => {}
+                    _ if matches!(flight.purpose, Purpose::Configure | Purpose::Inspect) => {}
                     Ok(_) if !matches!(flight.purpose, Purpose::Peek) => {
                         self.health.handle_answer(self.now, group)
                     }
@@ -802,21 +717,22 @@ impl Backend {
         {
             self.audience.acknowledge_post(map, post, at.index);
         }
+        let outcome = match outcome {
+            Ok(Answer::Forwarded(report, Some(receipt))) => {
+                Ok(Answer::Forwarded(with_position(&report, receipt), None))
+            }
+            other => other,
+        };
         let outcome = match (purpose, outcome) {
-            (Purpose::Write { checks_claims: true, .. }, Err(Error::Refused(Refusal::Forbidden))) => {
-                Err(Failure::Claimed)
-            }
-            (Purpose::Write { is_guarded: true, .. }, Err(Error::Refused(Refusal::Forbidden))) => {
-                Ok(Answer::NeverApplies)
-            }
-            (Purpose::Write { .. }, Err(Error::Unknown(ticket))) => {
+            (Purpose::Configure, outcome) => from_admin(outcome),
+            (Purpose::Write(form), Err(Error::Unknown(ticket))) => {
                 let deadline = self.deadline(deadline.into()).outcome;
-                return self.fence(
-                    ticket.clone(),
+                return self.send(
+                    Request::Resolve(ticket.clone(), form),
                     Flight { owner, purpose: Purpose::Settle(ticket), post, deadline },
                 );
             }
-            (Purpose::Write { .. }, Err(error)) if !error.is_definite() => Err(Failure::Uncertain(None)),
+            (Purpose::Write(_), Err(error)) if !error.is_definite() => Err(Failure::Uncertain(None)),
             (Purpose::Settle(_), Ok(Answer::NeverApplies)) => {
                 Err(Failure::timeout("its partition did not answer in time"))
             }
@@ -828,11 +744,11 @@ impl Backend {
                 Err(Failure::Uncertain(Some(UncertainWrite { id, ticket, reach: None })))
             }
             // Only the first to ask needs the report: a blocked pop shows nobody its ticket.
-            (Purpose::Resolve(uncertain), Ok(Answer::Forwarded(report))) => {
+            (Purpose::Resolve(uncertain), Ok(Answer::Forwarded(report, _))) => {
                 Ok(match Report::decode(&report) {
                     Some(Report::Done(results)) if results.has_written => {
                         self.remember(uncertain, APPLIED);
-                        Answer::Forwarded(report)
+                        Answer::Forwarded(report, None)
                     }
                     Some(_) => self.remember(uncertain, Answer::NeverApplies),
                     None => self.remember(uncertain, Answer::Expired),

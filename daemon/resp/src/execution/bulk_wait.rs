@@ -34,10 +34,11 @@ impl BulkWait {
         }
         let mut is_active = false;
         for slot in slots {
-            let Ok(Answer::Response(Response::Count(count))) = io.call(Call::Inquire(*slot)).await else {
+            let Ok(Answer::Response(Response::Progress(has_progress))) = io.call(Call::Inquire(*slot)).await
+            else {
                 return false;
             };
-            is_active |= count > 0;
+            is_active |= has_progress;
         }
         is_active
     }

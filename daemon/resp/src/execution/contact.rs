@@ -189,7 +189,7 @@ impl Contact {
         self.probes.insert(group, backend.now);
         let key = Bytes::copy_from_slice(&claims_tag(slot));
         let keys = vec![Wanted { key, needs_value: false }];
-        let request = Request::from(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
+        let request = Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
         backend.submit(Owner::Probe(group), request, backend.now + LOSS_TIME);
     }
 }

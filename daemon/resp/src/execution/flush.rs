@@ -8,15 +8,10 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use haystack_client_core::data::{Answer, Request, Riders, Substitute};
-use haystack_wire::claims::claims_tag;
+use haystack_client_core::data::{Answer, Request};
 use haystack_wire::ids::Slot;
 use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Action, Expiry, OpResult, Transaction, Verdict};
-use haystack_wire::message::flush::Flush;
-use haystack_wire::message::turn::CommitOptions;
 
 use super::backend::{Failure, UncertainWrite};
 use super::bulk_wait::BulkWait;
@@ -34,18 +29,6 @@ pub(crate) struct Flusher {
     pub(super) has_written: bool,
     /// The requests that may still take effect.
     pub(crate) uncertain: Vec<UncertainWrite>,
-}
-
-fn request(flush: Flush) -> Request {
-    // Any key of the slot routes the request and its fence.
-    let key = Bytes::copy_from_slice(&claims_tag(flush.slot));
-    let mut riders = Box::<Riders>::default();
-    riders.substitute = Some(Box::new(Substitute::Flush(flush)));
-    Request::CommitWith(
-        Transaction::single(key, Action::Expire(Expiry::Keep)),
-        CommitOptions::default(),
-        riders,
-    )
 }
 
 impl Flusher {
@@ -73,7 +56,7 @@ impl Flusher {
             {
                 if let Some(mut flush) = keyspace.flush(slots) {
                     flush.spares_locks = io.read().level.has(Feature::SparedLocks);
-                    io.send(0, Call::Request(request(flush)));
+                    io.send(slots.first.0.into(), Call::Request(Request::Flush(flush)));
                     expected_ends.insert(slots.first, slots.last);
                     in_flight += 1;
                 }
@@ -91,30 +74,23 @@ impl Flusher {
                 continue;
             }
             in_flight -= 1;
-            match io.receive().await.1 {
-                Ok(Answer::Executed { verdict: Verdict::Then(results), .. })
-                    if let [OpResult::Number(first), OpResult::Number(last)] = results[..] =>
-                {
-                    let [first, last] = [first, last].map(|slot| Slot(slot as u16));
+            match io.receive().await {
+                (_, Ok(Answer::Flushed(slots @ SlotRange { first, last }))) => {
                     self.has_written = true;
-                    self.flushed.push(SlotRange { first, last });
+                    self.flushed.push(slots);
                     let end = expected_ends.remove(&first).filter(|end| last < *end);
                     waiting.extend(end.map(|end| SlotRange { first: Slot(last.0 + 1), last: end }));
                 }
-                Ok(Answer::Executed { verdict: Verdict::Otherwise(results), .. }) => {
-                    if let Some(&OpResult::Number(first)) = results.first() {
-                        expected_ends.remove(&Slot(first as u16));
-                    }
-                }
-                Err(failure) if failure.is_level_too_low() => {}
-                Err(Failure::Uncertain(write)) => {
+                (first, Ok(Answer::Unsuited)) => drop(expected_ends.remove(&Slot(first as u16))),
+                (_, Err(failure)) if failure.is_level_too_low() => {}
+                (_, Err(Failure::Uncertain(write))) => {
                     self.has_written = true;
                     self.uncertain.extend(write);
                     result = Err(Failure::Uncertain(None));
                 }
                 // An unknown outcome must not be reported as a failure, nor be followed by another request.
                 _ if matches!(result, Err(Failure::Uncertain(_))) => {}
-                outcome => result = outcome.and(Err(Failure::unexpected())),
+                (_, outcome) => result = outcome.and(Err(Failure::unexpected())),
             }
         }
     }

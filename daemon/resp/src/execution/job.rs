@@ -45,6 +45,7 @@ use haystack_commands::view::{Needs, Supply, Uses};
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
+use haystack_wire::message::client::Decline;
 use haystack_wire::message::data::Transaction;
 use haystack_wire::message::fetch::Pinning;
 use haystack_wire::slot::slot_of;
@@ -543,7 +544,7 @@ impl Job {
             Phase::Taking(task) => self.on_taking(cx, task, outcome),
             Phase::Checking(task) => self.on_checking(cx, task, Some(outcome)),
             Phase::Searching(search) => self.on_claims(cx, search, outcome),
-            Phase::Committing if matches!(outcome, Err(Failure::Claimed)) => {
+            Phase::Committing if matches!(outcome, Err(Failure::Declined(Decline::Claimed))) => {
                 self.release(cx);
                 self.search_claims(cx)
             }

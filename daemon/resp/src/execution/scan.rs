@@ -307,7 +307,7 @@ impl Walk {
         let then = self.keys.drain(..).map(|key| Op { key, action: Action::Delete }).collect();
         self.bytes = 0;
         let transaction = Transaction { conditions, then, ..Transaction::default() };
-        let answer = ask(io, Request::Transaction(transaction), self.flushed_slot()).await?;
+        let answer = ask(io, Request::from(transaction), self.flushed_slot()).await?;
         // After a split, the tested values must travel between the halves, and may be too large for that.
         Ok(matches!(answer, Answer::Executed { verdict: Verdict::Then(_), .. }))
     }

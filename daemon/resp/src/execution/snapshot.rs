@@ -136,9 +136,9 @@ fn selections_of(all: &[Selector], at: usize) -> &[Selector] {
 pub(super) fn release_turn<'a>(backend: &mut Backend, turn: u64, keys: impl Iterator<Item = &'a Bytes>) {
     let partitions: BTreeMap<_, _> = keys.map(|key| (first_slot(backend, key), key)).collect();
     for key in partitions.into_values().cloned() {
-        let _ = backend.client.submit_data(
+        let _ = backend.client.submit(
             backend.now,
-            Request::from(KeyRequest::Release { turn, key }),
+            Request::Keys(KeyRequest::Release { turn, key }),
             backend.now + HOLD,
         );
     }
@@ -307,15 +307,15 @@ impl Round {
         selections.push(Selector::Dates);
         let keys = part.iter().map(|at| self.wants.keys[*at].clone()).collect();
         let request = match mode {
-            Mode::Confirmed => Request::from(KeyRequest::Fetch { is_peek: false, keys, selections }),
-            Mode::Peek => Request::from(KeyRequest::Fetch { is_peek: true, keys, selections }),
+            Mode::Confirmed => Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections }),
+            Mode::Peek => Request::Keys(KeyRequest::Fetch { is_peek: true, keys, selections }),
             Mode::Turn { turn, lost } => {
                 let requests = backend.client.answer_time().smoothed() * 2 * (self.unsent.len() as u32 + 1);
                 let hold_ms = ((HOLD + requests).as_millis() << lost.min(8)).min(HOLD_MAX_MS.into()) as u32;
-                Request::from(KeyRequest::Take { turn, hold: Hold::Millis(hold_ms), keys, selections })
+                Request::Keys(KeyRequest::Take { turn, hold: Hold::Millis(hold_ms), keys, selections })
             }
             Mode::Renewable { turn } => {
-                Request::from(KeyRequest::Take { turn, hold: Hold::Renewable, keys, selections })
+                Request::Keys(KeyRequest::Take { turn, hold: Hold::Renewable, keys, selections })
             }
         };
         backend.submit(Owner::Part(self.reader, self.parts.len()), request, self.deadline);
@@ -402,7 +402,7 @@ impl Round {
         // No transaction locks the tag of a slot's claims.
         let key = Bytes::copy_from_slice(&claims_tag(slot_of(self.unanswered().next()?)));
         let keys = vec![Wanted { key, needs_value: false }];
-        Some(Request::from(KeyRequest::Fetch {
+        Some(Request::Keys(KeyRequest::Fetch {
             is_peek: matches!(self.mode, Mode::Peek),
             keys,
             selections: Vec::new(),

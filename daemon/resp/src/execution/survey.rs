@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use haystack_client_core::{AdminTarget, Client, OpId};
+use haystack_client_core::data::{self, AdminTarget, Answer};
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::inspection::{Control, Findings, Question, RedisCommand, Share, SlowCommand};
 
-use super::backend::ConnectionId;
+use super::backend::{Backend, ConnectionId, Outcome, Owner};
 
 /// The rounds that run at once.
 const ROUNDS_MAX: usize = 8;
@@ -45,23 +45,17 @@ struct Round {
     only: Option<NodeId>,
     joined: Instant,
     connections: Vec<ConnectionId>,
-    in_flight: BTreeMap<OpId, NodeId>,
+    in_flight: BTreeMap<u64, NodeId>,
     total: Total,
 }
 
 impl Round {
-    fn ask(
-        &mut self,
-        now: Instant,
-        client: &mut Client,
-        node: NodeId,
-        after: Option<u64>,
-        patience: Duration,
-    ) {
+    fn ask(&mut self, backend: &mut Backend, node: NodeId, after: Option<u64>, patience: Duration) {
         let question = Question::Redis(RedisCommand { after, ..self.command.clone() });
-        let op = client.submit_inspection(now, AdminTarget::Node(node), node, question, now + patience);
-        self.total.silent += usize::from(op.is_err());
-        self.in_flight.extend(op.map(|op| (op, node)));
+        let id = backend.rng.u64();
+        let request = data::Control::Inspect(node, Box::new(question));
+        backend.ask(Owner::Survey(id), AdminTarget::Node(node), request, backend.now + patience);
+        self.in_flight.insert(id, node);
     }
 }
 
@@ -70,6 +64,8 @@ pub(crate) struct Surveys {
     running: Vec<Round>,
     /// Each connection waits for at most one round.
     waiting: VecDeque<Round>,
+    /// The outcomes of questions, by their IDs.
+    pub(crate) answers: Vec<(u64, Outcome)>,
 }
 
 impl Surveys {
@@ -107,8 +103,7 @@ impl Surveys {
     /// that could not start in time has no total.
     pub(crate) fn poll(
         &mut self,
-        now: Instant,
-        client: &mut Client,
+        backend: &mut Backend,
         nodes: &[NodeId],
         patience: Duration,
     ) -> Option<(Vec<ConnectionId>, Option<Total>)> {
@@ -117,23 +112,26 @@ impl Surveys {
         {
             let only = round.only;
             let nodes = if only.is_some() { only.as_slice() } else { nodes };
-            nodes.iter().for_each(|node| round.ask(now, client, *node, None, patience));
+            nodes.iter().for_each(|node| round.ask(backend, *node, None, patience));
             self.running.push(round);
         }
-        while let Some((op, outcome)) = client.poll_inspection() {
-            let asked = self.running.iter_mut().find_map(|round| Some((round.in_flight.remove(&op)?, round)));
+        for (id, outcome) in self.answers.drain(..) {
+            let asked = self.running.iter_mut().find_map(|round| Some((round.in_flight.remove(&id)?, round)));
             let Some((node, round)) = asked else { continue };
             round.total.silent += usize::from(outcome.is_err());
-            if let Ok(Findings::Share(share)) = outcome {
+            if let Ok(Answer::Findings(findings)) = outcome
+                && let Findings::Share(share) = *findings
+            {
                 let next = share.next;
                 round.total.add(share);
                 if next.is_some() && round.total.bytes <= SURVEY_BYTES_MAX {
-                    round.ask(now, client, node, next, patience);
+                    round.ask(backend, node, next, patience);
                 }
             }
         }
         // A silent daemon makes every round slow, and the queue must not outlast the commands' timeout.
-        if let Some(round) = self.waiting.pop_front_if(|round| round.joined + 3 * patience / 2 < now) {
+        if let Some(round) = self.waiting.pop_front_if(|round| round.joined + 3 * patience / 2 < backend.now)
+        {
             return Some((round.connections, None));
         }
         let ended = self.running.iter().position(|round| round.in_flight.is_empty())?;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use haystack_client_core::data::Request;
+use haystack_client_core::data::{AdminTarget, Request};
 use haystack_commands::locked::Locked;
 use haystack_wire::Instant;
 use haystack_wire::ids::Slot;
@@ -131,7 +131,9 @@ impl<T> Task<T> {
                 Call::Request(request) => backend.submit(owner(tag), request, deadline),
                 Call::Inquire(slot) => backend.inquire(owner(tag), slot, now + backend.inquiry_time()),
                 Call::Resolve(write) => backend.resolve(owner(tag), write, deadline.attempt),
-                Call::Configure(change) => backend.configure(owner(tag), change, deadline.attempt),
+                Call::Configure(change) => {
+                    backend.ask(owner(tag), AdminTarget::Any, change.into(), deadline.attempt)
+                }
             }
         }
         result

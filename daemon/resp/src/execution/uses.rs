@@ -30,6 +30,6 @@ pub(super) fn report_uses<'a>(backend: &mut Backend, keys: impl IntoIterator<Ite
     for keys in partitions.values().flat_map(|keys| keys.chunks(count)) {
         let keys = keys.iter().map(|key| Wanted { key: Bytes::clone(key), needs_value: false }).collect();
         let peek = KeyRequest::Fetch { is_peek: true, keys, selections: Vec::new() };
-        let _ = backend.client.submit_data(backend.now, Request::from(peek), backend.now + REPORT_TIME);
+        let _ = backend.client.submit(backend.now, Request::Keys(peek), backend.now + REPORT_TIME);
     }
 }

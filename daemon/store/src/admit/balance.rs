@@ -17,7 +17,6 @@ use bytes::Bytes;
 use haystack_wire::codec::VARINT_MAX;
 use haystack_wire::layout::size::Size;
 use haystack_wire::message::addition::Addition;
-use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::{Base, Edit, Type};
 
 use super::{Admitter, bytes_of, record_bytes};
@@ -144,9 +143,6 @@ impl Admitter<'_> {
 
     /// What an edit adds to its key and removes from it, in the applied state.
     pub(super) fn balance_of(&self, key: &[u8], edit: &Edit) -> (Amount, Amount) {
-        if let Some(patch) = Patch::of(edit) {
-            return (Amount::of_bytes(patch.growth as u64), Amount::default());
-        }
         let added = Amount::of_edit(key, edit);
         let kept = self.keys.collections().get(key);
         let Some(old) = kept.filter(|old| edit.base == Base::Own && old.head.kind == edit.kind) else {

@@ -9,14 +9,13 @@ use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::SessionId;
 use haystack_wire::layout::size::Size;
 use haystack_wire::message::addition::Addition;
-use haystack_wire::message::client::{Refusal, VALUE_LIMIT};
+use haystack_wire::message::client::{Decline, Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{
     Action, Call, Change, Expiry, KEYS_MAX, KeyChange, OPERATIONS_MAX, Op, Remote, Response,
     TRANSACTION_BYTES_MAX, Test, Transaction, Verdict, Wanted, parse_number,
 };
 use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::{RECEIPT_BYTES_MAX, Receipt};
-use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::slot::slot_of;
 
@@ -77,7 +76,7 @@ impl Admitter<'_> {
                     && matches!(&admitted, Admitted::Append(it) if !self.fits(it.growth, 0, pending))
                     && !mutated!(self.keys.rows.limits, ChainExceedsLimit)
                 {
-                    return Err(Refusal::Forbidden);
+                    return Err(Refusal::Declined(Decline::Predecessors));
                 }
                 return Ok(admitted);
             }
@@ -109,12 +108,9 @@ impl Admitter<'_> {
             // A decided transaction must be applied, so no size or memory limit refuses it here.
             Call::Finish { updates, unchanged, .. } => {
                 self.keys.rows.owns_all(updates.iter().map(|update| &update.key).chain(&unchanged))?;
-                rows = updates
-                    .iter()
-                    .map(|update| if let Change::Edit(edit) = &update.change { edit.rows.len() } else { 0 })
-                    .sum();
+                rows = updates.iter().map(|update| update.change.edited_rows()).sum();
                 let padded = updates.iter().filter_map(|update| match &update.change {
-                    Change::Edit(edit) => Some(Patch::of(edit)?.growth),
+                    Change::Patch(patch) => Some(patch.growth),
                     _ => None,
                 });
                 // No home partition decides on this many rows, or on this much padding.
@@ -164,7 +160,7 @@ impl Admitter<'_> {
         Ok(Admitted::Append(Admission { slot, session: Some(id), growth, ..Admission::default() }))
     }
 
-    /// Refuses as `Forbidden` what would wait or might not fit. Admission can judge the equivalent transaction exactly.
+    /// Declines what would wait or might not fit. Admission can judge the equivalent transaction exactly.
     fn admit_addition(
         &self,
         (id, seq): (SessionId, u64),
@@ -184,7 +180,7 @@ impl Admitter<'_> {
         self.check_sizes(key, longest.map(|word| &word[..]))?;
         let grown = Amount::of_addition(addition).unpacked();
         if self.keys.locks().is_locked(key) || !self.fits(grown, 0, pending) {
-            return Err(Refusal::Forbidden);
+            return Err(Refusal::Declined(Decline::Addition));
         }
         Ok(Admitted::Append(Admission {
             slot,
@@ -238,7 +234,7 @@ impl Admitter<'_> {
         let slot =
             self.keys.rows.owns_all(local_keys(transaction, &remotes)).and(self.keys.rows.owned(home))?;
         let mut rows = 0;
-        if transaction.ops().any(|op| matches!(op.action, Action::Edit(_))) {
+        if transaction.ops().any(|op| op.action.is_partial()) {
             self.check_edits(transaction)?;
             pending.note_claims(transaction);
             let local = transaction.ops().filter(|op| !remotes.contains_key(&op.key));
@@ -268,9 +264,7 @@ impl Admitter<'_> {
             self.check_sizes(key, value)?;
             let len = value.map_or(0, <[u8]>::len) as u64;
             longest = longest.max(len);
-            if let Action::Edit(edit) = action
-                && let Some(patch) = Patch::of(edit)
-            {
+            if let Action::Patch(patch) = action {
                 // The cached reply of a later read may hold the patched value.
                 longest = longest.max(patch.len.min(VALUE_LIMIT) as u64);
             }
@@ -297,6 +291,7 @@ impl Admitter<'_> {
                     deleted += (key.len() + edit.encoded_len() - set) as u64;
                     set as u64
                 }
+                (Some(_), Action::Patch(patch)) => (key.len() + patch.encoded_len()) as u64,
                 (Some(_), _) => key.len() as u64 + len,
                 (None, Action::Get | Action::GetNonEmpty) => {
                     let coming = pending.index().writes(slot_of(key)).map_or(0, |writes| writes.longest);
@@ -389,12 +384,13 @@ impl Admitter<'_> {
     /// Bytes that an operation may add, minus what it replaces if `is_net`. Expiry changes and updates of existing
     /// counters count as 0, so a full partition can still renew locks and expire keys.
     fn growth_of(&self, key: &[u8], action: &Action, is_net: bool) -> u64 {
-        if let Action::Edit(edit) = action {
-            return if is_net || Patch::is(edit) {
-                self.net_growth(key, edit)
-            } else {
-                Amount::of_edit(key, edit).unpacked()
-            };
+        match action {
+            Action::Edit(edit) if is_net => return self.net_growth(key, edit),
+            Action::Edit(edit) => return Amount::of_edit(key, edit).unpacked(),
+            Action::Patch(patch) => {
+                return self.growth(Amount::of_bytes(patch.growth as u64), Amount::default());
+            }
+            _ => {}
         }
         let Some(value) = written_value(action) else { return 0 };
         let old = is_net.then(|| self.keys.rows.records().get(key)).flatten();
@@ -453,6 +449,7 @@ impl Admitter<'_> {
                         overhead += Amount::of_claim_headers(key, edit);
                     }
                 }
+                (None, Change::Patch(patch)) => added += Amount::of_bytes(patch.growth as u64),
                 (None, Change::Expire(_) | Change::Touch(_)) => {}
             }
         }
@@ -479,7 +476,7 @@ impl Admitter<'_> {
     /// says whether its conditions held in that trial.
     fn is_pinned_edit(&self, transaction: &Transaction, has_held: bool) -> bool {
         let Transaction { conditions, then, otherwise } = transaction;
-        if !otherwise.is_empty() || !then.iter().any(|op| matches!(op.action, Action::Edit(_))) {
+        if !otherwise.is_empty() || !then.iter().any(|op| op.action.is_partial()) {
             return false;
         }
         if !has_held {
@@ -520,6 +517,7 @@ fn written_value(action: &Action) -> Option<&[u8]> {
         Action::Put { value, .. } => Some(value),
         Action::Increment(_) => Some(NUMBER),
         Action::Edit(_)
+        | Action::Patch(_)
         | Action::GetNonEmpty
         | Action::Get
         | Action::Post { .. }

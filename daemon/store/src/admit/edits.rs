@@ -1,4 +1,4 @@
-//! Validates edits of collections.
+//! Validates edits of collections, and patches of strings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,15 +42,14 @@ fn is_well_formed(ops: &[Op]) -> bool {
     })
 }
 
-/// Whether each patch has the form that [`Patch::into_edit`] gives it, and is the only operation on its key. A read would
-/// have to copy the string.
-fn are_patches_well_formed(ops: &[Op]) -> bool {
-    let mut patched = BTreeSet::new();
-    for (key, edit) in edits(ops).filter(|(_, edit)| Patch::is(edit)) {
-        if Patch::of(edit).is_none_or(|patch| *patch.into_edit() != *edit) || !patched.insert(key) {
-            return false;
-        }
-    }
+fn patches(ops: &[Op]) -> impl Iterator<Item = (&Bytes, &Patch)> {
+    ops.iter()
+        .filter_map(|op| if let Action::Patch(patch) = &op.action { Some((&op.key, &**patch)) } else { None })
+}
+
+/// Whether each patch is the only operation on its key. A read would have to copy the string.
+fn are_patches_alone(ops: &[Op]) -> bool {
+    let patched: BTreeSet<_> = patches(ops).map(|(key, _)| key).collect();
     patched.is_empty() || ops.iter().filter(|op| patched.contains(&op.key)).count() == patched.len()
 }
 
@@ -67,24 +66,23 @@ impl Admitter<'_> {
         // A row can hold a field and a value.
         let limit = ROW_BYTES_MAX - 2 * VALUE_LIMIT.saturating_sub(self.limits().value);
         for ops in [&transaction.then, &transaction.otherwise] {
-            let rows = edits(ops).flat_map(|(_, edit)| &edit.rows);
-            if rows.clone().count() > EDITED_ROWS_MAX || !is_well_formed(ops) || !are_patches_well_formed(ops)
-            {
+            let rows: usize = ops.iter().map(|op| op.action.edited_rows()).sum();
+            if rows > EDITED_ROWS_MAX || !is_well_formed(ops) || !are_patches_alone(ops) {
                 return Err(Refusal::Malformed);
             }
-            rows.filter_map(|row| row.value.as_ref()).try_for_each(|value| check_len(value.len(), limit))?;
-            self.check_patches(edits(ops))?;
+            let values = edits(ops).flat_map(|(_, edit)| &edit.rows).filter_map(|row| row.value.as_ref());
+            let runs = patches(ops).flat_map(|(_, patch)| &patch.runs).map(|(_, bytes)| bytes);
+            values.chain(runs).try_for_each(|value| check_len(value.len(), limit))?;
+            self.check_patches(ops)?;
         }
         Ok(())
     }
 
     /// Refuses patches that would pad, copy or hash too many bytes. These take time and memory, but no room in the entry.
-    fn check_patches<'a>(&self, edits: impl Iterator<Item = (&'a Bytes, &'a Edit)>) -> Result<(), Refusal> {
+    fn check_patches(&self, ops: &[Op]) -> Result<(), Refusal> {
         let mut padded = 0;
         let mut patched = 0;
-        for (earlier, (key, patch)) in
-            edits.filter_map(|(key, edit)| Some((key, Patch::of(edit)?))).enumerate()
-        {
+        for (earlier, (key, patch)) in patches(ops).enumerate() {
             padded += patch.growth;
             patched += self.keys.rows.records().get(key).map_or(patch.len, |stored| stored.value.len());
             if patch.growth > 0 {

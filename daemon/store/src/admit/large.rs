@@ -16,7 +16,6 @@ use haystack_wire::message::large::{
     FIRST_PLAIN_PART, LARGE_ROW_LIMIT, LARGE_SEQ, LargeCall, LargeReply, Part, Piece, STAGED_BYTES_MAX,
     STAGED_WORK_MAX, Step, Target,
 };
-use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::Base;
 use haystack_wire::slot::slot_of;
 
@@ -44,7 +43,8 @@ fn is_well_formed(Part { number, pieces }: &Part) -> bool {
     let Some(slot) = pieces.first().map(|piece| slot_of(&piece.key)) else { return false };
     pieces.iter().all(|Piece { key, step, is_last, .. }| {
         let is_valid = match step {
-            Step::Change(Change::Edit(edit)) => !matches!(edit.base, Base::Moved(_)) && !Patch::is(edit),
+            Step::Change(Change::Edit(edit)) => !matches!(edit.base, Base::Moved(_)),
+            Step::Change(Change::Patch(_)) => false,
             Step::Keep | Step::Change(_) => *is_last,
             Step::Fragment { len, bytes, target } => {
                 bytes.len() <= *len as usize && !(*is_last && matches!(target, Target::Row { .. }))

@@ -157,10 +157,10 @@ impl<'a> Visible<'a> {
         self.hidden.as_ref().is_some_and(|hidden| hidden.covers(self.rows, key))
     }
 
-    /// Whether an edit of the collection changes a row that the cut would remove.
-    pub(super) fn is_touched_by(&self, edit: &Edit) -> bool {
+    /// Whether the cut would remove a row with one of these subkeys.
+    pub(super) fn hides_any(&self, mut rows: impl Iterator<Item = (Index, impl AsRef<[u8]>)>) -> bool {
         self.hidden.as_ref().is_some_and(|hidden| {
-            edit.rows.iter().any(|row| hidden.covers(self.rows, &hidden.id.row_key(row.index, &row.subkey)))
+            rows.any(|(index, subkey)| hidden.covers(self.rows, &hidden.id.row_key(index, subkey.as_ref())))
         })
     }
 
@@ -235,6 +235,7 @@ impl Collection {
         let has_form =
             index == Index::Order || is_derived(&cut.first) && (hidden.owner.is_some() || is_whole_group);
         let visible = Visible { rows, hidden: Some(Box::new(hidden)), pinned: None };
-        (has_form && !visible.is_touched_by(edit)).then(|| Self { hidden: Some(Box::new(cut)), ..self })
+        let edited = edit.rows.iter().map(|row| (row.index, &row.subkey));
+        (has_form && !visible.hides_any(edited)).then(|| Self { hidden: Some(Box::new(cut)), ..self })
     }
 }

@@ -7,7 +7,7 @@ use haystack_wire::layout::list::Pushes;
 use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::{Scored, score_of};
 use haystack_wire::message::addition::{Addition, Elements};
-use haystack_wire::message::data::{Change, Expiry, Failure, OpResult, Verdict};
+use haystack_wire::message::data::{Change, Expiry, Verdict};
 use haystack_wire::message::rows::{Base, Edit, End, Index, Row, RowState};
 
 use super::Keyspace;
@@ -27,7 +27,7 @@ impl Keyspace {
             None => self.rows.records().get(key).is_none(),
         };
         if !is_suitable && !mutated!(self.rows.limits, AdditionIgnoresType) {
-            return Verdict::Failed(Failure::Empty);
+            return Addition::verdict(None);
         }
         let mut draft = Draft { stored: &self.rows, old: old.as_ref(), rows: Vec::new(), count: 0 };
         let metadata = draft.add(&addition.elements);
@@ -38,7 +38,7 @@ impl Keyspace {
             let edit = Edit { kind: addition.kind(), base: Base::Own, metadata, expiry: Expiry::Keep, rows };
             self.change_found(key, deadline, &Change::Edit(Box::new(edit)));
         }
-        Verdict::Then(vec![OpResult::Number(count.cast_signed())])
+        Addition::verdict(Some(count))
     }
 }
 

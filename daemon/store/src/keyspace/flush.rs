@@ -19,8 +19,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::caches::Scope;
-use haystack_wire::message::data::{Change, OpResult, Pattern, Verdict};
+use haystack_wire::message::data::{Change, Pattern, Verdict};
 use haystack_wire::message::flush::Flush;
 
 use super::Keyspace;
@@ -114,7 +115,7 @@ impl Keyspace {
 
     /// Applies a flush that no lock [blocks](Self::blocks_flush).
     pub(crate) fn flush(&mut self, flush: &Flush) -> Verdict {
-        let slots = [flush.slot, self.rows.last].map(|slot| OpResult::Number(slot.0.into())).into();
+        let slots = SlotRange { first: flush.slot, last: self.rows.last };
         let below = self.rows.current_version().index;
         mutate!(self.rows.limits, FlushHidesLaterWrites => let below = below + 1000);
         let tombstones = flush.scopes.iter().try_fold(self.rows.tombstones.clone(), |all, scope| {
@@ -126,7 +127,7 @@ impl Keyspace {
         let has_few_claims =
             scopes::count_prefix(self.rows.records(), CLAIMS_PREFIX.as_bytes()) <= CLAIMS_MAX;
         let Some(tombstones) = tombstones.filter(|_| has_few_claims) else {
-            return Verdict::Otherwise(slots);
+            return Flush::verdict(slots, false);
         };
         if tombstones.keys() > self.rows.tombstones.keys() {
             // Neither trackers nor blocked clients can be told which keys are gone.
@@ -143,7 +144,7 @@ impl Keyspace {
         for key in self.watched_flushed_keys() {
             self.free_if_expired(&key);
         }
-        Verdict::Then(slots)
+        Flush::verdict(slots, true)
     }
 
     /// As many of the hidden keys that have watchers as one entry may free. A key may be listed twice.

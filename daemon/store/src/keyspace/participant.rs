@@ -21,7 +21,7 @@ fn ends_deadline(change: &Change) -> bool {
     match change {
         Change::Put { expiry, .. } => *expiry != Expiry::Keep,
         Change::Delete => true,
-        Change::Edit(_) | Change::Expire(_) | Change::Touch(_) => false,
+        Change::Edit(_) | Change::Patch(_) | Change::Expire(_) | Change::Touch(_) => false,
     }
 }
 
@@ -118,7 +118,7 @@ impl Keyspace {
         }
         if self.large_commits().has_parts(id) {
             // Releasing a large commit's locks here would expose its keys before its slices have been applied.
-            return Outcome::Refused(Refusal::Forbidden);
+            return Outcome::Refused(Refusal::Malformed);
         }
         self.prefetch_keys(updates.iter().map(|update| &update.key));
         let mut changes = SmallVec::<[_; 8]>::new();

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use haystack_instrument::mutation::mutated;
 use haystack_wire::codec::encode_whole;
-use haystack_wire::message::data::{Decision, OpResult, Transaction, Verdict};
+use haystack_wire::message::data::{Decision, Transaction};
 use haystack_wire::message::forward::{Number, Receipt, wrap_reply};
 
 use super::Store;
@@ -55,11 +55,8 @@ impl Store {
         // One unusable receipt fails the whole commit, since its command's effects cannot be separated from the
         // others'. Its origin may have been told that the command never applies.
         if !unusable.is_empty() && !mutated!(self.keys.rows.limits, ReceiptUnchecked) {
-            let positions = unusable.into_iter().map(|(position, _)| OpResult::Number(position));
-            return encode_whole(&Decision {
-                updates: Vec::new(),
-                verdict: Verdict::Otherwise(positions.collect()),
-            });
+            let verdict = Receipt::verdict(unusable.into_iter().map(|(position, _)| position));
+            return encode_whole(&Decision { updates: Vec::new(), verdict });
         }
         let decision = self.keys.commit(transaction, remotes);
         let has_succeeded =

@@ -175,7 +175,7 @@ fn an_unfinished_restore_blocks_clients_survives_crashes_and_resumes() {
     reported(&target, "resume it with `haystackctl restore` and the same file");
     assert_eq!(target.ask(&restore)["resumed"], true);
     until_cured(&target, "restore");
-    assert_eq!(suspended.put("00000000", "late"), Err(Error::Refused(Refusal::Forbidden)));
+    assert_eq!(suspended.put("00000000", "late"), Err(Error::Refused(Refusal::RestoreEnded)));
     target.kill_all();
     target.start_all();
     assert!(suspended.put("00000000", "late").is_err());

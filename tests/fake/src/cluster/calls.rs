@@ -26,7 +26,7 @@ impl GroupState {
         match change {
             Change::Put { value, .. } => drop(self.data.insert(key.clone(), Versioned { value, version })),
             Change::Delete => drop(self.data.remove(key)),
-            Change::Expire(_) | Change::Edit(_) | Change::Touch(_) => {}
+            Change::Expire(_) | Change::Edit(_) | Change::Patch(_) | Change::Touch(_) => {}
         }
     }
 

@@ -1,5 +1,6 @@
 //! Changes the cluster's read lease at random, as `haystackctl config set read_lease` does.
 
+use haystack_client::core::data::{Control, Request};
 use haystack_client::core::{AdminTarget, Answer, Client, Completion, OpId};
 use haystack_core::directory::machine::DirectoryCommand;
 use haystack_kit::Dice;
@@ -75,8 +76,11 @@ impl LeaseChanger {
         let choices = [None, Some(0), Some(0), Some(LEASE_MIN), Some(LEASE_MAX), Some(any)];
         let setting = choices[self.dice.index(choices.len())];
         let request = ModeSetting::ReadLease(setting);
-        let sent =
-            core.submit_set_splitting(clock.at(now), AdminTarget::Any, request, clock.at(now + TIMEOUT));
+        let sent = core.submit(
+            clock.at(now),
+            Request::Admin(AdminTarget::Any, Control::SetMode(request)),
+            clock.at(now + TIMEOUT),
+        );
         self.asked = sent.ok().map(|id| PendingChange { id, setting, since: commands.len() });
     }
 

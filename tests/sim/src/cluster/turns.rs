@@ -9,7 +9,7 @@ use super::Cluster;
 use super::disks::{begin_identity_write, drive_disk, store_shared};
 use crate::actor::Actor;
 use crate::admin::Administrator;
-use crate::check::{Check, Violation};
+use crate::check::{Check, Violation, ensure};
 use crate::monitor::check_view_start;
 use crate::operations::User;
 use crate::redis::Driver;
@@ -204,11 +204,22 @@ impl Cluster {
 
 /// Runs a client's workload tasks. If a task begins a transaction, may schedule a fault that interrupts the client.
 fn user_turn(world: &mut World, at: usize, actor: &mut Actor) -> Check {
-    let (Some(mix), Some(user)) = (world.scenario.operations, &mut actor.user) else { return Ok(()) };
+    /// More rounds than this in one loop iteration are reported as a busy loop.
+    const ROUNDS_MAX: usize = 1_000;
+    let Some(mix) = world.scenario.operations else { return Ok(()) };
     let host = &world.hosts[at];
     let now = world.now();
-    user.turn(&host.name, (now, host.clock), actor.active, &mut actor.core, &mut world.record.references)?;
-    let round_trips = std::mem::take(&mut user.begun_round_trips);
+    let mut round_trips = 0;
+    for round in 0.. {
+        ensure!(round < ROUNDS_MAX, Live, "{} submits requests that fail at once, without pause", host.name);
+        let Some(user) = &mut actor.user else { return Ok(()) };
+        if !user.run_next((now, host.clock), actor.active, &mut actor.core)? {
+            break;
+        }
+        round_trips = round_trips.max(std::mem::take(&mut user.begun_round_trips));
+        // A request can complete while it is submitted.
+        actor.end(&host.name, now, host.clock, &mut world.record)?;
+    }
     if round_trips > 0 && world.dice.chance(mix.interrupts) {
         let delay = world.scenario.network.link_delay.1.as_nanos() as u64;
         let disk = world.scenario.storage.map_or(0, |_| world.scenario.disk.1);

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::Error;
+use haystack_client::core::data::Request;
 use haystack_client::core::{AdminTarget, Answer, Operation};
 use haystack_core::mutation::Mutations;
 use haystack_status::{Survey, View, judge, show};
@@ -51,7 +52,7 @@ fn with_joiner(mut scenario: Scenario, provisioning: Provisioning) -> Scenario {
 
 fn reply_of(sim: &mut Cluster, target: AdminTarget, request: AdminRequest) -> Option<AdminReply> {
     let admin = sim.world.administrators().start;
-    match ask(sim, admin, |core, now, due| core.submit_admin(now, target, request, due)).unwrap().outcome {
+    match ask(sim, admin, Request::admin(target, request)).unwrap().outcome {
         Ok(Answer::Admin(reply)) => Some(*reply),
         _ => None,
     }
@@ -76,7 +77,7 @@ pub(super) fn view_from(sim: &mut Cluster, hosts: &[usize]) -> Option<View> {
 fn put(sim: &mut Cluster, key: &str) -> Result<Answer, Error> {
     let admin = sim.world.administrators().start;
     let put = Operation::Write(Write::Put { key: key.to_owned().into(), value: Bytes::new() });
-    ask(sim, admin, |core, now, due| core.submit(now, put, due)).unwrap().outcome
+    ask(sim, admin, put).unwrap().outcome
 }
 
 /// Whether keys of all partitions can be written, each within a few timeouts.

@@ -228,14 +228,7 @@ pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Che
     let mut sim = lab::start(seed, scenario, mutations)?;
     let raise = |sim: &mut Cluster| {
         let target = sim.world.id_at(0).map_or(AdminTarget::Any, AdminTarget::Node);
-        administer(sim, |core, now, due| {
-            core.submit_maintenance(
-                now,
-                target,
-                Maintenance::RaiseLevel { level: Level::LATEST.number() },
-                due,
-            )
-        })
+        administer(sim, target, Maintenance::RaiseLevel { level: Level::LATEST.number() })
     };
     let level = |world: &World| world.record.references.directory().mode().level;
     let is_raised = raise(&mut sim)?;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client::core::data::{Answer, Commit, Form, Request};
 use haystack_client::core::{Client, OpId};
 use haystack_client::{Error, Ticket};
 use haystack_core::mutation::{Mutation, Mutations};
@@ -15,7 +15,6 @@ use haystack_core::node::Node;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Action, Condition, OpResult, Test, Transaction, Verdict};
 use haystack_wire::message::forward::{Forwarded, Receipt};
-use haystack_wire::message::turn::CommitOptions;
 
 use super::{finish, split};
 use crate::check::{Check, Property, Violation, ensure};
@@ -103,13 +102,18 @@ impl Script {
 
     fn submit(&mut self, client: usize, request: Request) -> OpId {
         let (core, now) = self.client(client);
-        core.submit_data(now, request, now + Duration::from_nanos(PATIENCE)).expect("the request is valid")
+        core.submit(now, request, now + Duration::from_nanos(PATIENCE)).expect("the request is valid")
     }
 
     fn outcome(&mut self, client: usize, op: OpId) -> Result<Result<Answer, Error>, Violation> {
         self.until("a completion", |script| {
-            while let Some(done) = script.client(client).0.poll_data_completion() {
-                script.outcomes.insert((client, done.op), done.outcome);
+            while let Some(done) = script.client(client).0.poll_completion() {
+                // The schedules do not predict the position of a receipt.
+                let outcome = match done.outcome {
+                    Ok(Answer::Forwarded(reply, _)) => Ok(Answer::Forwarded(reply, None)),
+                    other => other,
+                };
+                script.outcomes.insert((client, done.op), outcome);
             }
             script.outcomes.remove(&(client, op))
         })
@@ -147,7 +151,7 @@ impl Script {
         (0..150).try_for_each(|_| {
             let taken = self.forward(LOW)?;
             self.answer(&taken, Some(REPLY));
-            self.expect(taken.op, &Answer::Forwarded(REPLY))
+            self.expect(taken.op, &Answer::Forwarded(REPLY, None))
         })
     }
 
@@ -161,7 +165,7 @@ impl Script {
     }
 
     fn resolve(&mut self, ticket: Ticket, expected: &Answer) -> Check {
-        let op = self.submit(ORIGIN, Request::Resolve(ticket));
+        let op = self.submit(ORIGIN, Request::Resolve(ticket, Form::Transaction));
         self.expect(op, expected)
     }
 
@@ -169,6 +173,7 @@ impl Script {
         let op = self.submit(client, request);
         match self.outcome(client, op)? {
             Ok(Answer::Executed { verdict, .. }) => Ok(verdict),
+            Ok(Answer::Unusable(positions)) => Ok(Receipt::verdict(positions.into_iter())),
             other => Err(Violation::new(Property::Live, format!("a commit ended with {other:?}"))),
         }
     }
@@ -180,12 +185,12 @@ impl Script {
         transaction: Transaction,
     ) -> Result<Verdict, Violation> {
         let receipts = vec![Receipt { number: taken.forwarded.number, reply: REPLY }];
-        self.execute(client, Request::CommitFor(transaction, CommitOptions::default(), receipts))
+        self.execute(client, Commit { receipts, ..transaction.into() }.into())
     }
 
     /// Ends the schedule, in which the counter at `key` must have been incremented `count` times.
     fn finish(mut self, key: &'static str, count: i64) -> Check {
-        let found = self.execute(EXECUTOR, Request::Transaction(increment(key)))?;
+        let found = self.execute(EXECUTOR, Request::from(increment(key)))?;
         let expected = Verdict::Then(vec![OpResult::Number(count + 1)]);
         ensure!(
             found == expected,
@@ -218,7 +223,7 @@ pub(crate) fn an_executor_that_dies_after_its_commit(seed: u64, mutations: Mutat
     let taken = script.forward(HIGH)?;
     script.commit(if seed & 1 == 1 { ORIGIN } else { EXECUTOR }, &taken, increment(HIGH))?;
     script.sim.cut_power(&[taken.host]);
-    script.expect(taken.op, &Answer::Forwarded(REPLY))?;
+    script.expect(taken.op, &Answer::Forwarded(REPLY, None))?;
     script.finish(HIGH, 1)
 }
 

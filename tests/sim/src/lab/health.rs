@@ -281,8 +281,7 @@ fn keep_reading(sim: &mut Cluster, nanos: u64) -> Check {
             break;
         }
         let get = Operation::Get { key: format!("unwritten{number}").into(), stale: false };
-        let outcome =
-            ask(sim, sim.world.administrators().start, |core, now, due| core.submit(now, get, due))?.outcome;
+        let outcome = ask(sim, sim.world.administrators().start, get)?.outcome;
         let took = sim.world.now() - start;
         let is_served = matches!(outcome, Ok(Answer::Read { .. })) && took < 500 * MILLIS;
         ensure!(is_served, Progress, "a read ends with {outcome:?} after {} ms", took / MILLIS);

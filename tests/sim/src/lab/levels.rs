@@ -108,16 +108,15 @@ mod tests {
             let at = sim.world.administrators().start;
             let now = sim.world.hosts[at].clock.at(sim.world.now());
             let due = now + Duration::from_secs(5);
-            sim.world.hosts[at].client_mut().unwrap().submit_data(now, query, due).unwrap();
+            sim.world.hosts[at].client_mut().unwrap().submit(now, query, due).unwrap();
             sim.world.schedule_turn(at);
             sim.pass(5 * SECONDS).unwrap();
-            sim.world.hosts[at].client_mut().unwrap().poll_data_completion().unwrap().outcome.map(drop)
+            sim.world.hosts[at].client_mut().unwrap().poll_completion().unwrap().outcome.map(drop)
         };
         assert_eq!(census(&mut sim), Err(Error::Refused(Refusal::Malformed)));
 
         let raise = Maintenance::RaiseLevel { level: Level::OLDEST.number() };
-        let is_done =
-            administer(&mut sim, |core, now, due| core.submit_maintenance(now, AdminTarget::Any, raise, due));
+        let is_done = administer(&mut sim, AdminTarget::Any, raise);
         assert!(is_done.unwrap());
         sim.require(5 * SECONDS, "both nodes are ready", |world| have_readiness(world, Ok(()))).unwrap();
         assert_eq!(census(&mut sim), Ok(()));

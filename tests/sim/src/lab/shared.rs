@@ -1,5 +1,6 @@
 //! Directed schedules for the shared configuration: passwords and keys that change through faults.
 
+use haystack_client::core::data::Request;
 use haystack_client::core::{AdminTarget, Answer};
 use haystack_core::mutation::Mutations;
 use haystack_core::node::Node;
@@ -50,7 +51,7 @@ pub(super) fn newest(world: &World) -> &Node {
 }
 
 pub(super) fn configure(sim: &mut Cluster, change: &Change) -> Result<bool, Violation> {
-    administer(sim, |core, now, due| core.submit_configure(now, AdminTarget::Any, change.clone(), due))
+    administer(sim, AdminTarget::Any, change.clone())
 }
 
 /// Sends a change once, and does not wait for the answer.
@@ -60,7 +61,7 @@ fn submit(sim: &mut Cluster, change: Change) {
     let target = AdminTarget::Node(newest(&sim.world).id());
     let due = now + std::time::Duration::from_secs(2);
     if let Some(core) = sim.world.hosts[at].client_mut() {
-        core.submit_configure(now, target, change, due).expect("the administrator has few requests");
+        core.submit(now, Request::admin(target, change), due).expect("the administrator has few requests");
     }
     sim.world.schedule_turn(at);
 }

@@ -182,7 +182,7 @@ mod tests {
             let ticket =
                 Ticket { cluster, session: SessionId { group: old, index }, seq: 1, key: key.clone() };
             let at = sim.world.administrators().start;
-            ask(sim, at, |core, now, due| core.submit(now, Operation::Resolve(ticket), due)).unwrap().outcome
+            ask(sim, at, Operation::Resolve(ticket)).unwrap().outcome
         };
         assert!(matches!(resolve(sim, after), Ok(Answer::NeverApplies)));
         assert!(matches!(resolve(sim, before), Ok(Answer::Expired)), "it may have been inherited");

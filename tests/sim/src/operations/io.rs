@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use haystack_client::core::{Answer, Operation, data};
+use haystack_client::core::data::{self, Answer, Request};
 use haystack_client::{Error, Usage};
 use haystack_kit::Dice;
 use haystack_wire::Instant;
@@ -27,18 +27,6 @@ use crate::scenario::{MILLIS, SECONDS};
 /// The timeout for resolving an unknown outcome.
 const RESOLVE_TIMEOUT: u64 = 3 * SECONDS;
 
-#[derive(Clone, Debug)]
-pub(crate) enum Request {
-    Plain(Operation),
-    Data(data::Request),
-}
-
-#[derive(Debug)]
-pub(crate) enum Reply {
-    Plain(Answer),
-    Data(data::Answer),
-}
-
 /// State shared between a task and the `User` that polls it.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
@@ -51,7 +39,7 @@ pub(crate) struct Mailbox {
     pub(crate) wakes: u64,
     /// Requests to submit, with their numbers and deadlines.
     pub(crate) requests: Vec<(u64, Request, Instant)>,
-    pub(crate) replies: VecDeque<(u64, Result<Reply, Error>)>,
+    pub(crate) replies: VecDeque<(u64, Result<Answer, Error>)>,
 }
 
 /// A workload task's handle to its client, the clock and the recorded history.
@@ -136,7 +124,7 @@ impl Io {
     }
 
     /// Waits for the reply to request `number`, or for any reply if that is `None`. Times out at `until`.
-    async fn receive(&self, until: u64, number: Option<u64>) -> Option<(u64, Result<Reply, Error>)> {
+    async fn receive(&self, until: u64, number: Option<u64>) -> Option<(u64, Result<Answer, Error>)> {
         poll_fn(|_| {
             let mut mailbox = self.mailbox.borrow_mut();
             mailbox.wakes = until;
@@ -150,7 +138,7 @@ impl Io {
     }
 
     /// Submits a request and waits for its reply.
-    pub(crate) async fn ask(&mut self, request: Request, patience: u64) -> Result<Reply, Error> {
+    pub(crate) async fn ask(&mut self, request: Request, patience: u64) -> Result<Answer, Error> {
         let number = self.send(request, self.clock().at(self.now() + patience));
         loop {
             if let Some((_, reply)) = self.receive(u64::MAX, Some(number)).await {
@@ -168,8 +156,7 @@ impl Io {
     ) -> Result<Outcome, Violation> {
         let plain = calls::as_plain(&transaction).filter(|_| self.dice.chance(self.mix.plain));
         self.count(if plain.is_some() { "plain_operations" } else { "transactions" });
-        let request = plain
-            .map_or_else(|| Request::Data(data::Request::Transaction(transaction.clone())), Request::Plain);
+        let request = plain.map_or_else(|| transaction.clone().into(), Request::from);
         self.record(workload, transaction, request).await
     }
 
@@ -180,7 +167,7 @@ impl Io {
         commit: data::LargeCommit,
     ) -> Result<Outcome, Violation> {
         let transaction = commit.transaction.clone();
-        self.record(workload, transaction, Request::Data(data::Request::Large(Box::new(commit)))).await
+        self.record(workload, transaction, Request::Large(Box::new(commit))).await
     }
 
     async fn record(
@@ -189,8 +176,8 @@ impl Io {
         transaction: Transaction,
         request: Request,
     ) -> Result<Outcome, Violation> {
-        let is_plain = matches!(request, Request::Plain(_));
-        let is_large = matches!(request, Request::Data(data::Request::Large(_)));
+        let form = request.form();
+        let is_large = matches!(request, Request::Large(_));
         let is_move =
             |op: &Op| matches!(&op.action, Action::Edit(edit) if matches!(edit.base, Base::Moved(_)));
         let has_move = transaction.then.iter().any(is_move);
@@ -206,11 +193,7 @@ impl Io {
         if let Err(Error::Unknown(ticket)) = &reply
             && self.dice.chance(self.mix.resolve)
         {
-            let resolve = if is_plain {
-                Request::Plain(Operation::Resolve(ticket.clone()))
-            } else {
-                Request::Data(data::Request::Resolve(ticket.clone()))
-            };
+            let resolve = Request::Resolve(ticket.clone(), form);
             if let Ok(resolved) = self.ask(resolve, RESOLVE_TIMEOUT).await {
                 self.count("resolved");
                 reply = Ok(resolved);
@@ -244,26 +227,19 @@ impl Io {
     }
 }
 
-fn outcome(reply: Result<Reply, Error>, is_read: bool) -> Result<Outcome, Violation> {
-    let got = |found: Option<Versioned>| {
-        vec![OpResult::Got(found.map(|Versioned { value, version }| Item {
-            value,
-            version,
-            ttl_ms: None,
-            date: None,
-        }))]
-    };
+fn outcome(reply: Result<Answer, Error>, is_read: bool) -> Result<Outcome, Violation> {
+    let got = |found: Option<Versioned>| vec![OpResult::Got(found.map(Item::from))];
     Ok(match reply {
-        Ok(Reply::Data(data::Answer::Executed { verdict, .. })) => Outcome::Done(verdict),
-        Ok(Reply::Plain(Answer::Read { found, .. })) => Outcome::Done(Verdict::Then(got(found))),
-        Ok(Reply::Plain(Answer::Applied { effect, .. })) => Outcome::Done(match effect {
+        Ok(Answer::Executed { verdict, .. }) => Outcome::Done(verdict),
+        Ok(Answer::Read { found, .. }) => Outcome::Done(Verdict::Then(got(found))),
+        Ok(Answer::Applied { effect, .. }) => Outcome::Done(match effect {
             Effect::Written => Verdict::Then(vec![OpResult::Done { previous: None }]),
             Effect::Deleted { previous } => Verdict::Then(vec![OpResult::Done { previous }]),
             Effect::Mismatch { actual } => Verdict::Otherwise(got(actual)),
             _ => unlisted_variant(),
         }),
-        Ok(Reply::Data(data::Answer::NeverApplies) | Reply::Plain(Answer::NeverApplies)) => Outcome::Failed,
-        Ok(Reply::Data(data::Answer::Expired) | Reply::Plain(Answer::Expired)) => Outcome::Unknown,
+        Ok(Answer::NeverApplies) => Outcome::Failed,
+        Ok(Answer::Expired) => Outcome::Unknown,
         Ok(_) | Err(Error::Protocol(_) | Error::Usage(_) | Error::Refused(Refusal::Malformed)) => {
             return Err(Violation::new(
                 Property::Integrity,
@@ -277,18 +253,18 @@ fn outcome(reply: Result<Reply, Error>, is_read: bool) -> Result<Outcome, Violat
 
 /// A client-side state machine that issues several requests, such as a listing or a watch.
 pub(crate) trait Machine {
-    fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(data::Tag, data::Request)>;
-    fn handle_outcome(&mut self, tag: data::Tag, outcome: Result<data::Answer, Error>, now: Instant);
+    fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(data::Tag, Request)>;
+    fn handle_outcome(&mut self, tag: data::Tag, outcome: Result<Answer, Error>, now: Instant);
     fn poll_timeout(&self) -> Option<Instant>;
 }
 
 macro_rules! machines {
     ($($machine:ty),*) => {$(
         impl Machine for $machine {
-            fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(data::Tag, data::Request)> {
+            fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(data::Tag, Request)> {
                 self.poll_request(map, now)
             }
-            fn handle_outcome(&mut self, tag: data::Tag, outcome: Result<data::Answer, Error>, now: Instant) {
+            fn handle_outcome(&mut self, tag: data::Tag, outcome: Result<Answer, Error>, now: Instant) {
                 self.handle_outcome(tag, outcome, now);
             }
             fn poll_timeout(&self) -> Option<Instant> {
@@ -316,7 +292,7 @@ impl<M: Machine> Driver<M> {
         let map = io.map().await;
         while let Some((tag, request)) = self.machine.poll_request(&map, io.local()) {
             let deadline = io.local() + request.wait() + Duration::from_nanos(io.patience());
-            self.tags.insert(io.send(Request::Data(request), deadline), tag);
+            self.tags.insert(io.send(request, deadline), tag);
         }
         let timeout = self.machine.poll_timeout().map_or(u64::MAX, |due| io.clock().when(due));
         // Always advance time, so that a machine that is always due fails the liveness check instead of hanging the
@@ -325,10 +301,6 @@ impl<M: Machine> Driver<M> {
             return;
         };
         let Some(tag) = self.tags.remove(&number) else { return };
-        let outcome = reply.map(|reply| match reply {
-            Reply::Data(answer) => answer,
-            Reply::Plain(_) => unreachable!("a data request has a data answer"),
-        });
-        self.machine.handle_outcome(tag, outcome, io.local());
+        self.machine.handle_outcome(tag, reply, io.local());
     }
 }

@@ -12,14 +12,14 @@ use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::{Scored, sortable};
 use haystack_wire::message::data::{Action, Change, Expiry, Feed, Observed, Response, Wanted};
+use haystack_wire::message::fetch::{KeyRequest, Selector};
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::rows::{Base, Edit, End, Found, Index, RowState, Select, Selection, Type};
-use haystack_wire::message::turn::TurnRequest;
 use haystack_wire::slot::{SLOTS, slot_of};
 
 use super::Workload::Large;
 use super::calls::{self, Call, Outcome, condition, op};
-use super::io::{Io, Reply, Request};
+use super::io::Io;
 use super::mixed;
 use crate::check::model::Commit;
 use crate::check::model::collections::Collection;
@@ -53,15 +53,15 @@ pub(crate) struct Stored {
 /// Reads a key with all its rows, and checks that one commit wrote all of it. Returns `None` if the read fails.
 pub(crate) async fn read(io: &mut Io, key: &Bytes, is_peek: bool) -> Result<Option<Stored>, Violation> {
     let all = |index| Select::Range { index, from: End::Front, skip: 0, count: PLACES };
-    let fetch = TurnRequest::Fetch {
+    let fetch = KeyRequest::Fetch {
         is_peek,
         keys: vec![Wanted { key: key.clone(), needs_value: true }],
-        selections: Index::ALL.map(|index| Selection { key: 0, select: all(index), ahead: 0 }).into(),
+        selections: Index::ALL
+            .map(|index| Selector::Rows(Selection { key: 0, select: all(index), ahead: 0 }))
+            .into(),
     };
     let patience = io.patience();
-    let Ok(Reply::Data(Answer::Response(response))) =
-        io.ask(Request::Data(data::Request::Turn(fetch)), patience).await
-    else {
+    let Ok(Answer::Response(response)) = io.ask(data::Request::Keys(fetch), patience).await else {
         return Ok(None);
     };
     let (at, mut keys, mut excerpts) = match response {

@@ -7,7 +7,7 @@ use haystack_wire::message::data::{Action, Expiry, Op, Test, Transaction};
 
 use super::Workload::Mixed;
 use super::calls::{self, condition, op};
-use super::io::{Io, Request};
+use super::io::Io;
 use crate::check::Check;
 
 const KEYS: u64 = 8;
@@ -77,7 +77,7 @@ async fn scan(io: &mut Io) {
     let slots = map.partitions[io.dice.index(map.partitions.len())].slots();
     let after = io.dice.pick(&["b", "e", "m"]).map(Bytes::from);
     let patience = io.patience();
-    if io.ask(Request::Plain(Operation::Scan { slots, after, limit: 200 }), patience).await.is_ok() {
+    if io.ask(Operation::Scan { slots, after, limit: 200 }.into(), patience).await.is_ok() {
         io.count("scans");
     }
 }

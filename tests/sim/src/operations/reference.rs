@@ -3,45 +3,31 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use haystack_client::core::{Answer, Completion, Operation, data};
+use haystack_client::core::data::Request;
+use haystack_client::core::{Answer, Completion};
 use haystack_wire::codec::encode_whole;
 use haystack_wire::message::client::{Pair, Versioned};
 use haystack_wire::message::data::{Item, Observed, OpResult, Query, Response, Transaction, Verdict};
-use haystack_wire::message::turn::TurnRequest;
+use haystack_wire::message::fetch::KeyRequest;
 
 use super::calls::{self, Call, Outcome};
 use crate::check::model::transaction::evaluate;
 use crate::check::references::ReferenceLogs;
 use crate::check::{Check, ensure};
 
-pub(super) fn check_plain(
-    who: &str,
-    references: &mut ReferenceLogs,
-    asked: &Operation,
-    told: &Completion,
-) -> Check {
-    match (asked, &told.outcome, told.session) {
-        (Operation::Get { key, .. }, Ok(Answer::Read { at, found }), _) => {
-            references.group(told.group).read(who, key, *at, found.as_ref())
-        }
-        (Operation::Scan { after, .. }, Ok(Answer::Page { at, pairs, more }), _) => {
-            references.group(told.group).page(who, after.as_deref(), *at, pairs, *more)
-        }
-        (Operation::Write(_), Ok(Answer::Applied { at, effect }), Some(session)) => {
-            references.group(at.group).answered(who, session, *at, effect)
-        }
-        _ => Ok(()),
-    }
-}
-
-pub(super) fn check_data(
-    who: &str,
-    references: &mut ReferenceLogs,
-    asked: &data::Request,
-    told: &data::Completion,
-) -> Check {
+pub(super) fn check(who: &str, references: &mut ReferenceLogs, asked: &Request, told: &Completion) -> Check {
     match (asked, &told.outcome) {
-        (data::Request::Transaction(transaction), Ok(data::Answer::Executed { at, verdict })) => {
+        (Request::Get { key, .. }, Ok(Answer::Read { at, found })) => {
+            references.group(told.group).read(who, key, *at, found.as_ref())?
+        }
+        (Request::Scan { after, .. }, Ok(Answer::Page { at, pairs, more })) => {
+            references.group(told.group).page(who, after.as_deref(), *at, pairs, *more)?
+        }
+        (Request::Write(_), Ok(Answer::Applied { at, effect })) if let Some(session) = told.session => {
+            references.group(at.group).answered(who, session, *at, effect)?
+        }
+        (Request::Commit(commit), Ok(Answer::Executed { at, verdict })) => {
+            let transaction = &commit.transaction;
             let model = &references.group(at.group).model;
             let logged = model.executed.get(&at.index).filter(|(logged, _)| logged == transaction);
             if let Some((_, logged)) = logged.filter(|_| told.session.is_some()) {
@@ -57,14 +43,8 @@ pub(super) fn check_data(
                 Once,
                 "{who} received {verdict:?} at {at}, where it is not logged"
             );
-            let (expected, _) = evaluate(
-                transaction,
-                |_| false,
-                |key| {
-                    let found = model.get(key, at.index.0)?;
-                    Some(Item { value: found.value, version: found.version, ttl_ms: None, date: None })
-                },
-            );
+            let (expected, _) =
+                evaluate(transaction, |_| false, |key| model.get(key, at.index.0).map(Item::from));
             ensure!(
                 without_ttl(verdict.clone()) == expected,
                 Linearizable,
@@ -72,8 +52,8 @@ pub(super) fn check_data(
             );
         }
         (
-            data::Request::Query(Query::List { prefix, after, values, .. }),
-            Ok(data::Answer::Response(Response::Page { at, entries, more })),
+            Request::Query(Query::List { prefix, after, values, .. }),
+            Ok(Answer::Response(Response::Page { at, entries, more })),
         ) => {
             let model = &references.group(told.group).model;
             let mut there = model.pairs(after.as_deref(), at.0).filter(|(key, _)| key.starts_with(prefix));
@@ -93,8 +73,8 @@ pub(super) fn check_data(
             );
         }
         (
-            data::Request::Turn(TurnRequest::Fetch { keys: wanted, .. }),
-            Ok(data::Answer::Response(Response::Observed { at, keys } | Response::Fetched { at, keys, .. })),
+            Request::Keys(KeyRequest::Fetch { keys: wanted, .. }),
+            Ok(Answer::Response(Response::Observed { at, keys } | Response::Fetched { at, keys, .. })),
         ) => {
             for (wanted, observed) in wanted.iter().zip(keys) {
                 let found = match observed {

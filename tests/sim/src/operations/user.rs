@@ -7,17 +7,15 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use haystack_client::Error;
-use haystack_client::core::{Client, Completion, OpId, data};
+use haystack_client::core::data::{Answer, Request};
+use haystack_client::core::{Client, Completion, OpId};
 use haystack_kit::Dice;
 
-use super::io::{Io, Mailbox, Reply, Request};
+use super::io::{Io, Mailbox};
 use super::{Mix, Observed, reference};
 use crate::check::references::ReferenceLogs;
-use crate::check::{Check, ensure};
+use crate::check::{Check, Violation};
 use crate::clock::Clock;
-
-/// The maximum number of polling rounds in one loop iteration. Exceeding it is reported as a busy loop.
-const ROUNDS_MAX: usize = 1_000;
 
 struct Task {
     future: Pin<Box<dyn Future<Output = Check>>>,
@@ -34,7 +32,7 @@ struct Sent {
 }
 
 impl Sent {
-    fn deliver(&self, reply: Result<Reply, Error>) {
+    fn deliver(&self, reply: Result<Answer, Error>) {
         let mut mailbox = self.mailbox.borrow_mut();
         mailbox.replies.push_back((self.number, reply));
         mailbox.wakes = 0;
@@ -46,17 +44,14 @@ pub(crate) struct User {
     mix: Mix,
     observed: Rc<RefCell<Observed>>,
     tasks: Vec<Task>,
-    plain: BTreeMap<OpId, Sent>,
-    data: BTreeMap<OpId, Sent>,
+    sent: BTreeMap<OpId, Sent>,
     /// About how many round trips the longest commit takes that a task has begun since this was last reset.
     pub(crate) begun_round_trips: u64,
 }
 
 impl User {
     pub(crate) fn new(dice: Dice, mix: Mix, observed: Rc<RefCell<Observed>>) -> Self {
-        let plain = BTreeMap::new();
-        let data = BTreeMap::new();
-        Self { dice, mix, observed, tasks: Vec::new(), plain, data, begun_round_trips: 0 }
+        Self { dice, mix, observed, tasks: Vec::new(), sent: BTreeMap::new(), begun_round_trips: 0 }
     }
 
     /// Adds a task, which starts in the next loop iteration.
@@ -91,96 +86,72 @@ impl User {
 
     /// Describes the requests in flight, for violation reports.
     pub(crate) fn waits_for(&self) -> impl Iterator<Item = String> {
-        let sent = self.plain.values().chain(self.data.values());
-        sent.map(|sent| format!("{:.200}", format!("{:?}", sent.request)))
+        self.sent.values().map(|sent| format!("{:.200}", format!("{:?}", sent.request)))
     }
 
-    /// Whether a task submitted this plain operation.
-    pub(crate) fn awaits(&self, op: OpId) -> bool {
-        self.plain.contains_key(&op)
-    }
-
+    /// Delivers a completion, or returns it if no task has submitted its request.
     pub(crate) fn handle_completion(
         &mut self,
         who: &str,
         references: &mut ReferenceLogs,
         completion: Completion,
-    ) -> Check {
-        let Some(sent) = self.plain.remove(&completion.op) else { return Ok(()) };
-        if let (Request::Plain(operation), true) = (&sent.request, self.mix.has_reference) {
-            reference::check_plain(who, references, operation, &completion)?;
+    ) -> Result<Option<Completion>, Violation> {
+        let Some(sent) = self.sent.remove(&completion.op) else { return Ok(Some(completion)) };
+        if self.mix.has_reference {
+            reference::check(who, references, &sent.request, &completion)?;
         }
-        sent.deliver(completion.outcome.map(Reply::Plain));
-        Ok(())
+        sent.deliver(completion.outcome);
+        Ok(None)
     }
 
-    /// Delivers completions, runs the tasks that are due, and submits their requests.
-    pub(crate) fn turn(
+    /// Runs a task that is due, and submits its requests. Returns whether there was one.
+    pub(crate) fn run_next(
         &mut self,
-        who: &str,
         (now, clock): (u64, Clock),
         is_active: bool,
         core: &mut Client,
-        references: &mut ReferenceLogs,
-    ) -> Check {
-        for round in 0.. {
-            ensure!(round < ROUNDS_MAX, Live, "{who} submits requests that fail at once, without pause");
-            while let Some(completion) = core.poll_data_completion() {
-                let sent = self.data.remove(&completion.op);
-                let Some(sent @ Sent { request: Request::Data(request), .. }) = &sent else {
-                    ensure!(false, Integrity, "{who} got an unexpected or duplicate answer");
-                    continue;
-                };
-                if self.mix.has_reference {
-                    reference::check_data(who, references, request, &completion)?;
-                }
-                sent.deliver(completion.outcome.map(Reply::Data));
-            }
-            let Some(at) = self.tasks.iter().position(|task| task.mailbox.borrow().wakes <= now) else {
-                break;
-            };
-            let mailbox = Rc::clone(&self.tasks[at].mailbox);
-            {
-                let mut mailbox = mailbox.borrow_mut();
-                mailbox.now = now;
-                mailbox.clock = clock;
-                mailbox.is_active = is_active;
-                if mailbox.map.as_deref() != core.map() {
-                    mailbox.map = core.map().cloned().map(Rc::new);
-                }
-            }
-            let mut context = Context::from_waker(Waker::noop());
-            if let Poll::Ready(result) = self.tasks[at].future.as_mut().poll(&mut context) {
-                self.tasks.remove(at);
-                result?;
-            }
-            let requests = std::mem::take(&mut mailbox.borrow_mut().requests);
-            for (number, request, deadline) in requests {
-                self.begun_round_trips = self.begun_round_trips.max(round_trips(&request, core));
-                let (submitted, in_flight) = match request.clone() {
-                    Request::Plain(plain) => (core.submit(clock.at(now), plain, deadline), &mut self.plain),
-                    Request::Data(data) => (core.submit_data(clock.at(now), data, deadline), &mut self.data),
-                };
-                let sent = Sent { mailbox: Rc::clone(&mailbox), number, request };
-                match submitted {
-                    Ok(op) => drop(in_flight.insert(op, sent)),
-                    Err(error) => sent.deliver(Err(error)),
-                }
+    ) -> Result<bool, Violation> {
+        let Some(at) = self.tasks.iter().position(|task| task.mailbox.borrow().wakes <= now) else {
+            return Ok(false);
+        };
+        let mailbox = Rc::clone(&self.tasks[at].mailbox);
+        {
+            let mut mailbox = mailbox.borrow_mut();
+            mailbox.now = now;
+            mailbox.clock = clock;
+            mailbox.is_active = is_active;
+            if mailbox.map.as_deref() != core.map() {
+                mailbox.map = core.map().cloned().map(Rc::new);
             }
         }
-        Ok(())
+        let mut context = Context::from_waker(Waker::noop());
+        if let Poll::Ready(result) = self.tasks[at].future.as_mut().poll(&mut context) {
+            self.tasks.remove(at);
+            result?;
+        }
+        let requests = std::mem::take(&mut mailbox.borrow_mut().requests);
+        for (number, request, deadline) in requests {
+            self.begun_round_trips = self.begun_round_trips.max(round_trips(&request, core));
+            let submitted = core.submit(clock.at(now), request.clone(), deadline);
+            let sent = Sent { mailbox: Rc::clone(&mailbox), number, request };
+            match submitted {
+                Ok(op) => drop(self.sent.insert(op, sent)),
+                Err(error) => sent.deliver(Err(error)),
+            }
+        }
+        Ok(true)
     }
 }
 
 /// About how many round trips a request takes, or 0 if it is a single step.
 fn round_trips(request: &Request, core: &Client) -> u64 {
     match (request, core.map()) {
-        (Request::Data(data::Request::Transaction(transaction)), Some(map)) => {
+        (Request::Commit(commit), Some(map)) => {
             let mut groups =
-                transaction.keys().map(|(key, _)| map.group_of(haystack_wire::slot::slot_of(key)));
+                commit.transaction.keys().map(|(key, _)| map.group_of(haystack_wire::slot::slot_of(key)));
             4 * u64::from(groups.next().is_some_and(|first| groups.any(|group| group != first)))
         }
-        (Request::Data(data::Request::Large(_)), _) => 24,
+        (Request::Large(_), _) => 24,
         _ => 0,
     }
 }

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use haystack_client::Error;
-use haystack_client::core::{AdminTarget, Answer, Client, Completion, OpId, Operation};
+use haystack_client::core::data::Request;
+use haystack_client::core::{AdminTarget, Answer, Completion, Operation};
 use haystack_core::group::Group;
-use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex, NodeId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
@@ -99,9 +99,7 @@ fn pending_values(world: &World, key: u32) -> impl Iterator<Item = Option<Bytes>
 
 fn check_contents(sim: &mut Cluster, lost: &Lost) -> Check {
     for (key, left) in &lost.left {
-        let completion = ask(sim, sim.world.auditor(), |core, now, due| {
-            core.submit(now, Operation::get(key.clone()), due)
-        })?;
+        let completion = ask(sim, sim.world.auditor(), Operation::get(key.clone()))?;
         let Ok(Answer::Read { found, .. }) = &completion.outcome else {
             ensure!(false, Live, "group {} was recovered, and a read returned {completion:?}", lost.group);
             continue;
@@ -144,9 +142,7 @@ pub(crate) fn recover_groups(sim: &mut Cluster, lost: Vec<Lost>) -> Check {
         let tries = if lost.group == GroupId::DIRECTORY { DIRECTORY_TRIES } else { TRIES };
         for _ in 0..tries {
             let request = AdminRequest::Recover { group: lost.group, history: lost.history };
-            let completion = ask(sim, auditor, |core, now, due| {
-                core.submit_admin(now, AdminTarget::Node(lost.survivor), request, due)
-            })?;
+            let completion = ask(sim, auditor, Request::admin(AdminTarget::Node(lost.survivor), request))?;
             done = matches!(&completion.outcome, Ok(Answer::Admin(reply)) if matches!(**reply, AdminReply::Done(_)));
             if done {
                 break;
@@ -193,13 +189,13 @@ fn lost_directory(world: &World) -> Option<Lost> {
 pub(crate) fn ask(
     sim: &mut Cluster,
     at: usize,
-    ask: impl FnOnce(&mut Client, Instant, Instant) -> Result<OpId, Error>,
+    request: impl Into<Request>,
 ) -> Result<Completion, Violation> {
     let now = sim.world.now();
     let clock = sim.world.hosts[at].clock;
     let asked = sim.world.hosts[at]
         .client_mut()
-        .and_then(|core| ask(core, clock.at(now), clock.at(now + TIMEOUT)).ok());
+        .and_then(|core| core.submit(clock.at(now), request, clock.at(now + TIMEOUT)).ok());
     sim.world.schedule_turn(at);
     while sim.world.now() <= now + TIMEOUT + SECONDS {
         sim.pass(STEP)?;
@@ -221,16 +217,16 @@ fn begins_new_sessions(sim: &mut Cluster, lost: &Lost) -> Check {
     for at in clients {
         let value = value::encode(sim.world.record.history.next_value(), 8);
         let write = || Operation::put(key.clone(), value.clone());
-        let mut completion = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
+        let mut completion = ask(sim, at, write())?;
         if matches!(completion.outcome, Err(Error::HistoryForked { .. })) {
             sim.world.coverage.add("recovery", "told_forked", 1);
-            completion = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
+            completion = ask(sim, at, write())?;
         }
         // The client may have opened a session in the new history for an earlier write. If that session has since
         // expired, retry once.
         let is_new = completion.session.is_some_and(|(session, _)| session.index >= FORKED);
         if is_new && matches!(completion.outcome, Err(Error::SessionExpired { maybe_applied: false, .. })) {
-            completion = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
+            completion = ask(sim, at, write())?;
         }
         let session = completion.session.map(|(session, _)| session.index);
         ensure!(

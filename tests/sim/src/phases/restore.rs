@@ -5,6 +5,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use haystack_client::core::data::Request;
 use haystack_client::core::{AdminTarget, Answer, Client};
 use haystack_wire::ids::{HistoryId, NodeId};
 use haystack_wire::message::admin::AdminReply;
@@ -126,8 +127,7 @@ pub(crate) fn maintain(sim: &mut Cluster, request: Maintenance) -> Check {
         };
         let target = leader.map_or(AdminTarget::Any, AdminTarget::Node);
         let auditor = sim.world.auditor();
-        match ask(sim, auditor, |core, now, due| core.submit_maintenance(now, target, request, due))?.outcome
-        {
+        match ask(sim, auditor, Request::admin(target, request))?.outcome {
             Ok(Answer::Admin(reply)) if matches!(*reply, AdminReply::Done(_)) => return Ok(()),
             outcome => last = Some(outcome),
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use haystack_client::core::AdminTarget;
+use haystack_client::core::data::Request;
 use haystack_core::mutation::Mutations;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::admin::AdminRequest;
@@ -26,7 +27,7 @@ fn recover_during_split(has_reached: fn(&World, usize) -> bool) -> Check {
     let now = sim.world.hosts[admin].clock.at(sim.world.now());
     let split = AdminRequest::Order { order: Order::Split { group: PARTITION }, dry: false };
     let client = sim.world.hosts[admin].client_mut().unwrap();
-    client.submit_admin(now, AdminTarget::Any, split, now + Duration::from_secs(5)).unwrap();
+    client.submit(now, Request::admin(AdminTarget::Any, split), now + Duration::from_secs(5)).unwrap();
     sim.world.schedule_turn(admin);
 
     let leader = sim.world.leader_of(PARTITION);

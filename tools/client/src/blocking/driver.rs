@@ -9,7 +9,8 @@ use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::directory::PartitionMap;
 
 use super::answer;
-use crate::core::{Answer, Client, Completion, Inspected, OpId, Operation, data};
+use crate::core::data::{Control, Request};
+use crate::core::{AdminTarget, Answer, Completion, OpId, Operation};
 use crate::event_loop::EventLoop;
 
 /// The socket is serviced after this many submissions, so that sending overlaps with submitting.
@@ -30,10 +31,6 @@ pub(super) struct Driver {
     most: usize,
     /// Uncollected results of operations started by `submit`.
     ready: VecDeque<Completion>,
-    /// Uncollected results of requests started by `submit_data`.
-    data_ready: VecDeque<data::Completion>,
-    /// The number of requests started by `submit_data` that are still in flight.
-    data_in_flight: usize,
     /// The number of submissions since the event loop last ran.
     unserved: u32,
     /// Whether a call was made since the keeper thread last ran.
@@ -49,8 +46,6 @@ impl Driver {
             timeout,
             most,
             ready: VecDeque::new(),
-            data_ready: VecDeque::new(),
-            data_in_flight: 0,
             unserved: 0,
             was_called: false,
             is_keeper_away: false,
@@ -103,62 +98,44 @@ impl Driver {
         self.io.map()
     }
 
-    /// Starts a request with `submit`, which receives the current time and the deadline.
-    pub(super) fn start<T>(&mut self, submit: impl FnOnce(&mut Client, Instant, Instant) -> T) -> T {
-        let now = self.io.now();
-        submit(&mut self.io.client, now, now + self.timeout)
+    pub(super) fn admin(&mut self, target: AdminTarget, request: Control) -> Result<AdminReply, Error> {
+        answer::admin(self.call(Request::Admin(target, request))?)
     }
 
-    /// Starts an admin request as [`Self::start`] does, and waits for its reply.
-    pub(super) fn admin(
-        &mut self,
-        submit: impl FnOnce(&mut Client, Instant, Instant) -> Result<OpId, Error>,
-    ) -> Result<AdminReply, Error> {
-        let op = self.start(submit)?;
-        answer::admin(self.finish(op)?)
-    }
-
-    pub(super) fn inspection(&mut self) -> Result<Option<Inspected>, Error> {
-        loop {
-            let inspected = self.io.client.poll_inspection();
-            if inspected.is_some() || !self.io.client.is_awaiting() {
-                return Ok(inspected);
-            }
-            self.turn(Instant::from_nanos(u64::MAX))?;
-        }
-    }
-
-    pub(super) fn call(&mut self, operation: Operation) -> End {
-        let deadline = self.deadline();
-        self.make_room(operation.bytes(), deadline)?;
-        let op = self.io.client.submit(self.io.now(), operation, deadline)?;
+    pub(super) fn call(&mut self, request: impl Into<Request>) -> End {
+        let op = self.start(request.into(), 0, self.deadline())?;
         self.finish(op)
     }
 
-    pub(super) fn submit(&mut self, operation: Operation, via: u16) -> Result<OpId, Error> {
+    pub(super) fn submit(&mut self, request: Request, via: u16) -> Result<OpId, Error> {
         let deadline = self.deadline();
         self.note_submission()?;
-        self.make_room(operation.bytes(), deadline)?;
-        self.io.client.submit_via(self.io.now(), operation, via, deadline)
+        self.start(request, via, deadline)
     }
 
-    pub(super) fn submit_data(&mut self, request: data::Request) -> Result<OpId, Error> {
-        let deadline = self.deadline();
-        self.note_submission()?;
-        self.make_room(request.bytes(), deadline)?;
-        self.io.client.submit_data(self.io.now(), request, deadline).inspect(|_| self.data_in_flight += 1)
+    /// Starts a request once the limits admit it, or at `deadline`.
+    fn start(&mut self, request: Request, via: u16, deadline: Instant) -> Result<OpId, Error> {
+        if self.ready.len() >= self.most {
+            return Err(Error::Busy);
+        }
+        let bytes = request.bytes();
+        while !self.io.client.has_room_for(bytes) && self.io.now() < deadline {
+            self.turn(deadline)?;
+            self.harvest();
+        }
+        self.io.client.submit_via(self.io.now(), request, via, deadline)
     }
 
     pub(super) fn completion(&mut self, wait: Duration) -> Result<Option<Completion>, Error> {
-        self.wait_while(wait, |this| {
-            this.ready.is_empty() && this.io.client.outstanding() > this.data_in_flight
-        })?;
+        let until = self.io.now() + wait;
+        self.harvest();
+        let mut is_late = false;
+        while self.ready.is_empty() && self.io.client.outstanding() > 0 && !is_late {
+            is_late = self.io.now() >= until;
+            self.turn(until)?;
+            self.harvest();
+        }
         Ok(self.ready.pop_front())
-    }
-
-    pub(super) fn data_completion(&mut self, wait: Duration) -> Result<Option<data::Completion>, Error> {
-        self.wait_while(wait, |this| this.data_ready.is_empty() && this.data_in_flight > 0)?;
-        Ok(self.data_ready.pop_front())
     }
 
     fn note_submission(&mut self) -> Result<(), Error> {
@@ -170,25 +147,13 @@ impl Driver {
         Ok(())
     }
 
-    fn wait_while(&mut self, wait: Duration, is_pending: impl Fn(&Self) -> bool) -> Result<(), Error> {
-        let until = self.io.now() + wait;
-        self.harvest();
-        let mut is_late = false;
-        while is_pending(self) && !is_late {
-            is_late = self.io.now() >= until;
-            self.turn(until)?;
-            self.harvest();
-        }
-        Ok(())
-    }
-
     pub(super) fn pipeline(
         &mut self,
         operations: impl Iterator<Item = Operation>,
     ) -> Result<Vec<End>, Error> {
         let mut pipe = Pipe::default();
         for operation in operations {
-            match self.submit(operation, 0) {
+            match self.submit(operation.into(), 0) {
                 Ok(op) => pipe.begin(op),
                 Err(error @ Error::Io { .. }) => return Err(error),
                 Err(error) => pipe.ends.push(Err(error)),
@@ -212,7 +177,7 @@ impl Driver {
     }
 
     pub(super) fn outstanding(&self) -> usize {
-        self.io.client.outstanding() + self.ready.len() + self.data_ready.len()
+        self.io.client.outstanding() + self.ready.len()
     }
 
     fn deadline(&self) -> Instant {
@@ -234,27 +199,9 @@ impl Driver {
         }
     }
 
-    /// Waits until the limits admit an operation of `bytes`, or until `deadline`.
-    fn make_room(&mut self, bytes: usize, deadline: Instant) -> Result<(), Error> {
-        self.check_uncollected()?;
-        while !self.io.client.has_room_for(bytes) && self.io.now() < deadline {
-            self.turn(deadline)?;
-            self.harvest();
-        }
-        Ok(())
-    }
-
-    fn check_uncollected(&self) -> Result<(), Error> {
-        if self.ready.len() + self.data_ready.len() >= self.most { Err(Error::Busy) } else { Ok(()) }
-    }
-
     fn harvest(&mut self) {
         while let Some(completion) = self.io.client.poll_completion() {
             self.ready.push_back(completion);
-        }
-        while let Some(completion) = self.io.client.poll_data_completion() {
-            self.data_in_flight -= 1;
-            self.data_ready.push_back(completion);
         }
     }
 

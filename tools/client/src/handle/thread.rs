@@ -8,15 +8,13 @@ use std::time::Duration;
 use async_channel::{Receiver, Sender};
 use haystack_client_core::Error;
 use haystack_wire::Instant;
-use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::time::earliest;
 
 use super::error::ClientError;
 use super::task::{Machine, Task};
-use crate::core::data::{self, Tag};
-use crate::core::{AdminTarget, Answer, Limits, OPERATIONS_LIMIT, OpId, Operation};
+use crate::core::data::{Request, Tag};
+use crate::core::{Answer, Completion, Limits, OPERATIONS_LIMIT, OpId};
 use crate::event_loop::EventLoop;
 
 /// The maximum number of calls, and likewise of control messages, handled between two polls of the sockets.
@@ -33,10 +31,7 @@ pub(super) type TaskId = u64;
 
 /// What a call asks for.
 pub(super) enum Work {
-    Plain(Operation),
-    Data(data::Request),
-    Admin(AdminTarget, AdminRequest),
-    Maintain(AdminTarget, Maintenance),
+    Request(Request),
     /// Waits until a daemon answers.
     Connect,
     Map,
@@ -45,8 +40,7 @@ pub(super) enum Work {
 /// The result of the corresponding [`Work`].
 #[derive(Debug)]
 pub(super) enum Output {
-    Plain(Answer),
-    Data(data::Answer),
+    Answer(Answer),
     Connected,
     Map(Box<PartitionMap>),
 }
@@ -179,12 +173,9 @@ impl Thread {
     /// Hands out completions. Returns whether there were any.
     fn deliver(&mut self, now: Instant) -> bool {
         let before = self.io.client.outstanding();
-        while let Some(completion) = self.io.client.poll_completion() {
-            self.reply(completion.op, completion.outcome.map(Output::Plain).map_err(ClientError::from));
-        }
-        while let Some(data::Completion { op, outcome, .. }) = self.io.client.poll_data_completion() {
+        while let Some(Completion { op, outcome, .. }) = self.io.client.poll_completion() {
             let Some((id, tag)) = self.task_requests.remove(&op) else {
-                self.reply(op, outcome.map(Output::Data).map_err(ClientError::of_data));
+                self.reply(op, outcome.map(Output::Answer).map_err(ClientError::of_data));
                 continue;
             };
             if let Some(running) = self.tasks.get(&id) {
@@ -243,16 +234,9 @@ impl Thread {
             let Limits { operations, bytes, .. } = self.limits;
             return send(&call.reply, Err(ClientError::Backlog { operations, bytes }));
         }
-        let client = &mut self.io.client;
-        let deadline = call.deadline;
-        let (bytes, submitted) = match call.work {
-            Work::Plain(operation) => (operation.bytes(), client.submit(now, operation, deadline)),
-            Work::Data(request) => (request.bytes(), client.submit_data(now, request, deadline)),
-            Work::Admin(target, request) => (0, client.submit_admin(now, target, request, deadline)),
-            Work::Maintain(target, request) => (0, client.submit_maintenance(now, target, request, deadline)),
-            Work::Connect | Work::Map => return self.waiting.push(call),
-        };
-        match submitted {
+        let Work::Request(request) = call.work else { return self.waiting.push(call) };
+        let bytes = request.bytes();
+        match self.io.client.submit(now, request, call.deadline) {
             Ok(op) => {
                 self.bytes += bytes;
                 self.replies.insert(op, (call.reply, bytes));
@@ -330,8 +314,8 @@ impl Thread {
             let Some((tag, request)) = state.machine.poll_request(map, now) else { break };
             let wait = request.wait();
             let submitted = match request {
-                data::Request::Query(_) if self.task_requests.len() >= TASK_QUERIES_MAX => Err(Error::Busy),
-                _ => self.io.client.submit_data(now, request, now + running.timeout + wait),
+                Request::Query(_) if self.task_requests.len() >= TASK_QUERIES_MAX => Err(Error::Busy),
+                _ => self.io.client.submit(now, request, now + running.timeout + wait),
             };
             match submitted {
                 Ok(op) => drop(self.task_requests.insert(op, (id, tag))),

@@ -43,14 +43,14 @@ impl<'a> Driver<'a> {
             self.map = self.connection.map()?;
         }
         while let Some((tag, request)) = self.task.poll_request(&self.map, self.time()) {
-            match self.connection.submit_data(request) {
+            match self.connection.submit_request(request) {
                 Ok(op) => drop(self.tags.insert(op, tag)),
                 Err(error) => self.task.handle_outcome(tag, Err(error), self.time()),
             }
         }
         if self.tags.is_empty() {
             pause(POLL_PERIOD);
-        } else if let Some(completion) = self.connection.data_completion(POLL_PERIOD)?
+        } else if let Some(completion) = self.connection.completion(POLL_PERIOD)?
             && let Some(tag) = self.tags.remove(&completion.op)
         {
             self.task.handle_outcome(tag, completion.outcome, self.time());

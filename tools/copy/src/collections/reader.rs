@@ -152,7 +152,7 @@ fn fetch_heads(
 ) -> Result<Vec<State>, Error> {
     fetch_with(connection, keys.iter(), |positions| {
         let keys = positions.iter().map(|at| Wanted { key: keys[*at].clone(), needs_value: false }).collect();
-        Request::from(KeyRequest::Fetch { is_peek: false, keys, selections: selections.to_vec() })
+        Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: selections.to_vec() })
     })
 }
 
@@ -268,10 +268,10 @@ fn fetch_with<'a>(
     }
     let mut pending = HashMap::new();
     for positions in partitions.into_values() {
-        pending.insert(connection.submit_data(request(&positions))?, positions);
+        pending.insert(connection.submit_request(request(&positions))?, positions);
     }
     while !pending.is_empty() {
-        if let Some(done) = connection.data_completion(connection.timeout())?
+        if let Some(done) = connection.completion(connection.timeout())?
             && let Some(positions) = pending.remove(&done.op)
         {
             positions.into_iter().zip(states(done.outcome)?).for_each(|(at, state)| all[at] = state);
@@ -290,7 +290,7 @@ fn request<'a>(wanted: impl Iterator<Item = (&'a Bytes, Option<&'a Head>)>) -> R
         }
         keys.push(Wanted { key: key.clone(), needs_value: true });
     }
-    Request::from(KeyRequest::Fetch { is_peek: false, keys, selections })
+    Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections })
 }
 
 /// The states of the keys of one fetch. There are none if the keys must be read one at a time.

@@ -4,10 +4,10 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data;
+use haystack_client::core::data::Request;
 use haystack_client::{
-    Answer, ClusterId, Connection, Effect, Error, Expect, GroupId, LogIndex, Operation, Refusal, Ticket,
-    Version, Versioned, Wait, Write,
+    Answer, ClusterId, Connection, Effect, Error, Expect, GroupId, LogIndex, Refusal, Ticket, Version,
+    Versioned, Wait, Write,
 };
 use haystack_wire::ids::{HistoryId, SessionId};
 use haystack_wire::message::data::Verdict;
@@ -21,7 +21,6 @@ use super::input;
 use super::loader::{Loader, Watcher};
 use super::report::{Report, Stop};
 use crate::failure::{Exit, Failure};
-use crate::writer::flight::{Reply, Request};
 use crate::writer::pipeline::{Completion, Pipe};
 use crate::writer::{Mode, Writer};
 
@@ -51,7 +50,7 @@ struct Fake {
     store: BTreeMap<Bytes, Versioned>,
     /// Writes that changed something, in order.
     applied: Vec<(Bytes, Bytes)>,
-    pending: Vec<(u64, Operation)>,
+    pending: Vec<(u64, Request)>,
     /// The writes whose answer was lost, by operation number, each with its effect or `None` if it was not applied.
     lost: BTreeMap<u64, (Write, Option<Effect>)>,
     /// The collections that are written, but not acknowledged yet.
@@ -104,16 +103,16 @@ impl Fake {
         Effect::Written
     }
 
-    fn answer(&mut self, number: u64, operation: Operation) -> Result<Answer, Error> {
+    fn answer(&mut self, number: u64, operation: Request) -> Result<Answer, Error> {
         let at = Version { group: GROUP, index: LogIndex(number) };
         match operation {
-            Operation::Write(write) => self.answer_write(number, write),
-            Operation::Resolve(_) if self.faults.mute => Err(Error::Timeout(Wait::Answer(GROUP))),
-            Operation::Resolve(ticket) if self.rng.chance(self.faults.expired) => {
+            Request::Write(write) => self.answer_write(number, write),
+            Request::Resolve(..) if self.faults.mute => Err(Error::Timeout(Wait::Answer(GROUP))),
+            Request::Resolve(ticket, _) if self.rng.chance(self.faults.expired) => {
                 self.lost.remove(&ticket.seq);
                 Ok(Answer::Expired)
             }
-            Operation::Resolve(ticket) => match self.lost.remove(&ticket.seq) {
+            Request::Resolve(ticket, _) => match self.lost.remove(&ticket.seq) {
                 Some((_, Some(effect))) => Ok(Answer::Applied { at, effect }),
                 // The delayed write arrives and is applied just before the `Resolve` would have ruled it out.
                 Some((write, None)) if self.rng.chance(0.3) => {
@@ -122,11 +121,10 @@ impl Fake {
                 }
                 _ => Ok(Answer::NeverApplies),
             },
-            Operation::Get { key, .. } => {
+            Request::Get { key, .. } => {
                 Ok(Answer::Read { at: LogIndex(number), found: self.store.get(&key).cloned() })
             }
-            Operation::Scan { .. } => panic!("a load scans nothing"),
-            _ => unlisted_variant(),
+            other => panic!("{other:?}"),
         }
     }
 
@@ -168,13 +166,15 @@ impl Pipe for Fake {
     fn send(&mut self, request: Request) -> Result<u64, Error> {
         self.next += 1;
         match request {
-            Request::Plain(operation) => self.pending.push((self.next, operation)),
-            Request::Data(data::Request::Transaction(transaction)) => {
+            Request::Commit(commit) => {
                 assert!(self.pending.is_empty(), "strings are still in flight");
-                self.apply(&Write::Put { key: transaction.then[0].key.clone(), value: "collection".into() });
+                self.apply(&Write::Put {
+                    key: commit.transaction.then[0].key.clone(),
+                    value: "collection".into(),
+                });
                 self.transactions.push(self.next);
             }
-            Request::Data(other) => panic!("{other:?}"),
+            request => self.pending.push((self.next, request)),
         }
         self.most = self.most.max(self.pending.len());
         Ok(self.next)
@@ -184,11 +184,11 @@ impl Pipe for Fake {
         panic!("these loads need no blocking request")
     }
 
-    fn receive(&mut self, is_data: bool, _: Duration) -> Result<Option<Completion<u64>>, Error> {
-        if is_data {
+    fn receive(&mut self, _: Duration) -> Result<Option<Completion<u64>>, Error> {
+        if let Some(number) = self.transactions.pop() {
             let at = Version { group: GROUP, index: LogIndex(1) };
-            let answer = data::Answer::Executed { at, verdict: Verdict::Then(Vec::new()) };
-            return Ok(self.transactions.pop().map(|number| (number, Ok(Reply::Data(answer)), 1)));
+            let answer = Answer::Executed { at, verdict: Verdict::Then(Vec::new()) };
+            return Ok(Some((number, Ok(answer), 1)));
         }
         if self.faults.broken.is_some_and(|at| self.next >= at) {
             return Err(Error::Io {
@@ -204,7 +204,7 @@ impl Pipe for Fake {
         let place = self.rng.below(self.pending.len() as u64) as usize;
         let (number, operation) = self.pending.swap_remove(place);
         let outcome = self.answer(number, operation);
-        Ok(Some((number, outcome.map(Reply::Plain), 1 + self.rng.below(2) as u32)))
+        Ok(Some((number, outcome, 1 + self.rng.below(2) as u32)))
     }
 }
 

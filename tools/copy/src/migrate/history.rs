@@ -205,11 +205,11 @@ fn ask_all(
 ) -> Result<Vec<Response>, Error> {
     let mut pending = HashMap::new();
     for (position, query) in queries.into_iter().enumerate() {
-        pending.insert(connection.submit_data(Request::Query(query))?, position);
+        pending.insert(connection.submit_request(Request::Query(query))?, position);
     }
     let mut responses = BTreeMap::new();
     while !pending.is_empty() {
-        if let Some(done) = connection.data_completion(connection.timeout())?
+        if let Some(done) = connection.completion(connection.timeout())?
             && let Some(position) = pending.remove(&done.op)
         {
             match done.outcome? {

@@ -48,6 +48,8 @@ pub fn write_all(
     });
     if let Some(stop) = report.stop {
         return Err(match stop.error {
+            error @ Error::Refused(Refusal::RestoreEnded) => Failure::new(Exit::Refused, error.to_string()),
+            // A daemon of 0.6.0 does not tell these causes apart.
             Error::Refused(Refusal::Forbidden) => Failure::new(
                 Exit::Refused,
                 "permission denied: the key file lacks the right to write, or another restore has taken over",

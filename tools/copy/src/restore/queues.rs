@@ -37,7 +37,7 @@ impl Queues {
         for (queue, marker) in queues.iter().zip(markers) {
             if this.absent.contains(queue) {
                 let put = Action::Put { value: Bytes::new(), expiry: Expiry::After(MARKER_TTL_MS) };
-                ask(connection, Request::Transaction(Transaction::single(marker.clone(), put)))?;
+                ask(connection, Request::from(Transaction::single(marker.clone(), put)))?;
             } else if unmarked.contains(&marker) {
                 this.kept.insert(queue.clone());
                 continue;

@@ -164,7 +164,7 @@ pub(crate) fn delete(
     mut keys: impl Iterator<Item = Bytes>,
 ) -> Result<(), Error> {
     keys.try_for_each(|key| {
-        ask(connection, Request::Transaction(Transaction::single(key, Action::Delete))).map(drop)
+        ask(connection, Request::from(Transaction::single(key, Action::Delete))).map(drop)
     })
 }
 

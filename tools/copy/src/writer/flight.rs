@@ -11,8 +11,8 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-use haystack_client::core::data;
-use haystack_client::{Answer, Effect, Error, Expect, Operation, Ticket, Version, Versioned, Write};
+use haystack_client::core::data::{Form, Request};
+use haystack_client::{Answer, Effect, Error, Expect, Ticket, Version, Versioned, Write};
 use haystack_wire::layout::part::Part;
 use haystack_wire::message::data::{
     Action, Condition, Expiry, OpResult, Response, Test, Transaction, Verdict, Wanted,
@@ -30,34 +30,16 @@ const PUT_ATTEMPTS_MAX: u32 = 16;
 /// The same for a transaction, which is also retried after timeouts during which nothing was written.
 const TRANSACTION_ATTEMPTS_MAX: u32 = 4;
 
-/// Plain requests cannot set a time to live.
-pub(crate) enum Request {
-    Plain(Operation),
-    Data(data::Request),
+fn settled(answer: Answer) -> Settled<Answer> {
+    match answer {
+        Answer::NeverApplies => Settled::NeverApplies,
+        Answer::Expired => Settled::Expired,
+        answer => Settled::Applied(answer),
+    }
 }
 
-pub(crate) enum Reply {
-    Plain(Answer),
-    Data(data::Answer),
-}
-
-impl Reply {
-    fn settled(self) -> Settled<Self> {
-        match self {
-            Self::Plain(Answer::NeverApplies) | Self::Data(data::Answer::NeverApplies) => {
-                Settled::NeverApplies
-            }
-            Self::Plain(Answer::Expired) | Self::Data(data::Answer::Expired) => Settled::Expired,
-            reply => Settled::Applied(reply),
-        }
-    }
-
-    fn unexpected(self) -> Error {
-        Error::Protocol(match self {
-            Self::Plain(answer) => format!("{answer:?}"),
-            Self::Data(answer) => format!("{answer:?}"),
-        })
-    }
+fn unexpected(answer: Answer) -> Error {
+    Error::Protocol(format!("{answer:?}"))
 }
 
 /// What a record sends next.
@@ -120,34 +102,32 @@ impl<'a> Flight<'a> {
         matches!(self.stage, Stage::Transaction(..))
     }
 
-    /// Whether the current request is a plain one.
-    pub(super) fn is_plain(&self) -> bool {
-        matches!(self.stage, Stage::Read) || !self.is_transaction() && self.record.ttl_ms.is_none()
-    }
-
     pub(super) fn request(&self) -> Request {
         let key = self.record.key.clone();
         let value = self.record.value.clone();
         let write = match (self.resolving.clone(), &self.stage) {
-            (Some(ticket), _) if self.is_plain() => return Request::Plain(Operation::Resolve(ticket)),
-            (Some(ticket), _) => return Request::Data(data::Request::Resolve(ticket)),
-            (_, Stage::Transaction(mode, ttl_ms)) => return Request::Data(self.transaction(*mode, ttl_ms)),
-            (_, Stage::Read) => return Request::Plain(Operation::get(key)),
+            (Some(ticket), _) if self.is_transaction() || self.record.ttl_ms.is_some() => {
+                return Request::Resolve(ticket, Form::Transaction);
+            }
+            (Some(ticket), _) => return Request::Resolve(ticket, Form::Plain),
+            (_, Stage::Transaction(mode, ttl_ms)) => return self.transaction(*mode, ttl_ms),
+            (_, Stage::Read) => return Request::Get { key, stale: false },
             (_, Stage::Put) => Write::Put { key, value },
             (_, Stage::Swap(at)) => {
                 Write::Cas { key, expect: at.map_or(Expect::Absent, Expect::Version), value }
             }
         };
+        // A plain write cannot set a time to live.
         match self.record.ttl_ms.map(Expiry::After) {
-            Some(expiry) => Request::Data(data::Request::Transaction(Transaction::of_write(write, expiry))),
-            None => Request::Plain(Operation::Write(write)),
+            Some(expiry) => Transaction::of_write(write, expiry).into(),
+            None => Request::Write(write),
         }
     }
 
-    fn transaction(&self, mode: Mode, ttl_ms: Ttl<'_>) -> data::Request {
+    fn transaction(&self, mode: Mode, ttl_ms: Ttl<'_>) -> Request {
         if let Some(draft) = self.checked_draft() {
             let keys = vec![Wanted { key: draft.key.clone(), needs_value: false }];
-            return data::Request::from(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
+            return Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
         }
         let record @ Record { key, value, .. } = &*self.record;
         let expiry = Expiry::of(ttl_ms(record), record.date);
@@ -158,7 +138,7 @@ impl<'a> Flight<'a> {
         };
         let tests = (mode == Mode::Keep).then_some(Test::Absent).into_iter().chain(self.condition.clone());
         transaction.conditions.extend(tests.map(|test| Condition { key: key.clone(), test }));
-        data::Request::Transaction(transaction)
+        transaction.into()
     }
 
     /// The draft, if the current request checks its members.
@@ -167,23 +147,23 @@ impl<'a> Flight<'a> {
     }
 
     /// Handles the reply to the latest request. `written` is the number of records that the pipeline has written.
-    pub(super) fn step(&mut self, reply: Result<Reply, Error>, written: u64) -> Step {
+    pub(super) fn step(&mut self, reply: Result<Answer, Error>, written: u64) -> Step {
         if self.checked_draft().is_some() {
             return self.check_members(reply);
         }
         if matches!(self.stage, Stage::Read) {
             return match reply {
-                Ok(Reply::Plain(Answer::Read { found, .. })) => self.swap(found),
-                other => self.unknown(None, other.map_or_else(|error| error, Reply::unexpected)),
+                Ok(Answer::Read { found, .. }) => self.swap(found),
+                other => self.unknown(None, other.map_or_else(|error| error, unexpected)),
             };
         }
         let is_swap = matches!(self.stage, Stage::Swap(_));
         // If other records were written meanwhile, the cluster is merely busy.
         let may_wait = written > self.written_before || self.is_transaction();
         let resolving = self.resolving.take();
-        match Fate::of(reply.map(Reply::settled), resolving.clone()) {
+        match Fate::of(reply.map(settled), resolving.clone()) {
             Fate::Applied(reply) => {
-                self.applied(&reply).unwrap_or_else(|| self.unknown(resolving, reply.unexpected()))
+                self.applied(&reply).unwrap_or_else(|| self.unknown(resolving, unexpected(reply)))
             }
             Fate::Unresolved(ticket) => {
                 self.resolving = Some(ticket);
@@ -204,19 +184,19 @@ impl<'a> Flight<'a> {
     }
 
     /// Returns `None` if the reply does not fit the request.
-    fn applied(&mut self, reply: &Reply) -> Option<Step> {
+    fn applied(&mut self, reply: &Answer) -> Option<Step> {
         let is_swap = matches!(self.stage, Stage::Swap(_));
         let previous = |results: &[OpResult]| match results {
             [OpResult::Done { previous }, ..] => *previous,
             _ => None,
         };
         Some(match reply {
-            Reply::Plain(Answer::Applied { effect, .. }) => match effect {
+            Answer::Applied { effect, .. } => match effect {
                 Effect::Written => Step::End(Outcome::Written { existed: false }),
                 Effect::Mismatch { actual } if is_swap => self.swap(actual.clone()),
                 _ => return None,
             },
-            Reply::Data(data::Answer::Executed { at, verdict }) => match verdict {
+            Answer::Executed { at, verdict } => match verdict {
                 Verdict::Then(results) if self.is_last() => {
                     Step::End(Outcome::Written { existed: previous(results).is_some() })
                 }
@@ -241,11 +221,11 @@ impl<'a> Flight<'a> {
         })
     }
 
-    fn check_members(&mut self, reply: Result<Reply, Error>) -> Step {
+    fn check_members(&mut self, reply: Result<Answer, Error>) -> Step {
         self.needs_check = false;
         match reply {
             // A member with two scores has one row by name, but two rows by score.
-            Ok(Reply::Data(data::Answer::Response(Response::Fetched { excerpts, .. })))
+            Ok(Answer::Response(Response::Fetched { excerpts, .. }))
                 if excerpts.iter().any(|excerpt| excerpt.head.names != excerpt.head.order) =>
             {
                 Step::End(invalid("a member of the sorted set appears with two scores"))
@@ -292,7 +272,6 @@ impl<'a> Flight<'a> {
 #[cfg(test)]
 mod tests {
     use haystack_client::Refusal;
-    use haystack_client::core::data::Answer;
     use haystack_wire::ids::{ClusterId, GroupId, LogIndex, SessionId};
     use haystack_wire::message::data::UNCOMMITTED;
 
@@ -305,13 +284,12 @@ mod tests {
         let expired = |maybe_applied| Error::SessionExpired { ticket: ticket(), maybe_applied };
         let record = Record::string("k".into(), "v".into());
         let flight = || Flight::new(Cow::Borrowed(&record), Stage::Transaction(Mode::Keep, &|_| None));
-        let step = |answer: Result<Answer, Error>, resolving| {
-            Flight { resolving, ..flight() }.step(answer.map(Reply::Data), 0)
-        };
+        let step =
+            |answer: Result<Answer, Error>, resolving| Flight { resolving, ..flight() }.step(answer, 0);
         let unknown = |error| Step::End(Outcome::Unknown(Some(ticket()), error));
         let mut unresolved = flight();
         assert_eq!(unresolved.step(Err(Error::Unknown(ticket())), 0), Step::Settle);
-        assert!(matches!(unresolved.request(), Request::Data(data::Request::Resolve(it)) if it == ticket()));
+        assert_eq!(unresolved.request(), Request::Resolve(ticket(), Form::Transaction));
         assert_eq!(step(Err(expired(false)), None), Step::Retry(expired(false)));
         assert_eq!(step(Err(expired(true)), None), Step::End(Outcome::Unknown(None, expired(true))));
 

@@ -5,24 +5,21 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::{Connection, Error, OpId};
+use haystack_client::core::data::Request;
+use haystack_client::{Answer, Connection, Error, OpId};
 
 use super::Outcome;
-use super::flight::{Flight, Reply, Request, Step};
+use super::flight::{Flight, Step};
 use crate::lines::Record;
 
-/// The longest wait on one of the client's two completion queues while requests for both are in flight.
-const WAIT_MIXED: Duration = Duration::from_millis(1);
-
 /// A completed request: its ID, its outcome and the number of attempts.
-pub(crate) type Completion<I> = (I, Result<Reply, Error>, u32);
+pub(crate) type Completion<I> = (I, Result<Answer, Error>, u32);
 
 /// The destination of the records: a connection, or a test double.
 pub(crate) trait Pipe {
     type Id: Copy + Eq + Hash;
     fn send(&mut self, request: Request) -> Result<Self::Id, Error>;
-    /// Waits for any data request, or else for any plain one.
-    fn receive(&mut self, is_data: bool, wait: Duration) -> Result<Option<Completion<Self::Id>>, Error>;
+    fn receive(&mut self, wait: Duration) -> Result<Option<Completion<Self::Id>>, Error>;
     /// The connection for blocking requests. They discard other replies, so no record may be in flight.
     fn connection(&mut self) -> &mut Connection;
 }
@@ -31,18 +28,11 @@ impl Pipe for Connection {
     type Id = OpId;
 
     fn send(&mut self, request: Request) -> Result<OpId, Error> {
-        match request {
-            Request::Plain(operation) => self.submit(operation),
-            Request::Data(request) => self.submit_data(request),
-        }
+        self.submit_request(request)
     }
 
-    fn receive(&mut self, is_data: bool, wait: Duration) -> Result<Option<Completion<OpId>>, Error> {
-        Ok(if is_data {
-            self.data_completion(wait)?.map(|done| (done.op, done.outcome.map(Reply::Data), 1))
-        } else {
-            self.completion(wait)?.map(|done| (done.op, done.outcome.map(Reply::Plain), done.attempts))
-        })
+    fn receive(&mut self, wait: Duration) -> Result<Option<Completion<OpId>>, Error> {
+        Ok(self.completion(wait)?.map(|done| (done.op, done.outcome, done.attempts)))
     }
 
     fn connection(&mut self) -> &mut Connection {
@@ -63,10 +53,6 @@ pub(crate) struct Pipeline<'a, P: Pipe, T> {
     flights: HashMap<P::Id, (T, Flight<'a>)>,
     keys: HashSet<Bytes>,
     bytes: usize,
-    /// The number of plain requests in `flights`.
-    plain: usize,
-    /// The completion queue to poll first. It changes whenever that one is empty.
-    polls_data: bool,
     written: u64,
     /// Set by the first failure that is not specific to a record. Nothing is retried after it.
     pub(crate) is_stopped: bool,
@@ -86,8 +72,6 @@ impl<'a, P: Pipe, T: Copy + Ord> Pipeline<'a, P, T> {
             flights: HashMap::new(),
             keys: HashSet::new(),
             bytes: 0,
-            plain: 0,
-            polls_data: false,
             written: 0,
             is_stopped: false,
             retries: 0,
@@ -118,26 +102,14 @@ impl<'a, P: Pipe, T: Copy + Ord> Pipeline<'a, P, T> {
 
     /// Handles one reply, and returns whether one arrived within `wait`.
     pub(crate) fn poll(&mut self, wait: Duration) -> bool {
-        let received = self.receive(wait).inspect_err(|error| self.abort(error));
+        let received = self.pipe.receive(wait).inspect_err(|error| self.abort(error));
         let Ok(Some((id, reply, attempts))) = received else { return false };
         if let Some((tag, mut flight)) = self.flights.remove(&id) {
-            self.plain -= usize::from(flight.is_plain());
             self.retries += u64::from(attempts.saturating_sub(1));
             let step = flight.step(reply, self.written);
             self.follow(tag, flight, step);
         }
         true
-    }
-
-    fn receive(&mut self, wait: Duration) -> Result<Option<Completion<P::Id>>, Error> {
-        if self.plain == 0 || self.plain == self.flights.len() {
-            return self.pipe.receive(self.plain == 0, wait);
-        }
-        if let Some(completion) = self.pipe.receive(self.polls_data, wait.min(WAIT_MIXED))? {
-            return Ok(Some(completion));
-        }
-        self.polls_data = !self.polls_data;
-        self.pipe.receive(self.polls_data, wait.min(WAIT_MIXED))
     }
 
     fn follow(&mut self, tag: T, mut flight: Flight<'a>, step: Step) {
@@ -150,10 +122,7 @@ impl<'a, P: Pipe, T: Copy + Ord> Pipeline<'a, P, T> {
         }
         flight.written_before = self.written;
         match self.pipe.send(flight.request()) {
-            Ok(id) => {
-                self.plain += usize::from(flight.is_plain());
-                self.flights.insert(id, (tag, flight));
-            }
+            Ok(id) => drop(self.flights.insert(id, (tag, flight))),
             Err(error @ Error::Io { .. }) if !flight.is_transaction() => {
                 self.end(tag, flight, Outcome::Unknown(None, error.clone()));
                 self.abort(&error);
@@ -169,7 +138,6 @@ impl<'a, P: Pipe, T: Copy + Ord> Pipeline<'a, P, T> {
     fn abort(&mut self, error: &Error) {
         let mut flights = Vec::from_iter(std::mem::take(&mut self.flights).into_values());
         flights.sort_by_key(|(tag, _)| *tag);
-        self.plain = 0;
         for (tag, flight) in flights {
             self.end(tag, flight, Outcome::Unknown(None, error.clone()));
         }

@@ -193,7 +193,7 @@ fn shape(op: &Op, result: &OpResult, kind: Option<Type>) -> Operation {
         Action::Expire(Expiry::After(_)) | Action::Touch(Expiry::After(_)) => "expire",
         Action::Expire(_) | Action::Touch(_) => "persist",
         Action::Post { .. } => "post",
-        Action::Edit(_) => "edit",
+        Action::Edit(_) | Action::Patch(_) => "edit",
     };
     let record = result.record();
     let mut object = Operation {

@@ -5,39 +5,38 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::Version;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Outcome;
-use haystack_wire::message::data::{Call, Decision, Query, Transaction, Update, Verdict};
+use haystack_wire::message::data::{Call, Decision, Transaction, Update, Verdict};
 use haystack_wire::message::download::LONG_VALUE;
-use haystack_wire::message::turn::TurnRequest;
+use haystack_wire::message::fetch::KeyRequest;
 
 use super::Client;
+use crate::completion::{Completion, OpId};
 use crate::coordinator::{Fit, Locks};
-use crate::data::{Answer, Completion, Invalid};
+use crate::data::{Answer, Invalid};
 use crate::error::{Error, Usage, Wait};
 use crate::finish::{self, Batch};
 use crate::key::Key;
 use crate::large::{LargeStep, Progress, RENEWAL_PERIOD};
-use crate::operation::OpId;
 use crate::ops::{Bound, Op};
 use crate::oversized::check_large;
-use crate::participants::{Part, Participants};
+use crate::participants::Participants;
 use crate::prepare;
 use crate::refusals::end_refused;
 use crate::retry::expire;
 use crate::step::Step;
 use crate::transactions::{Restart, decide};
-use crate::work::Data;
+use crate::work::Work;
 
 impl Client {
     /// Checks an operation against the slots `owned` by its target partition, and returns whether to send it. If the
     /// partition lacks some of the required slots, a query fails and a transaction may be fenced or restarted.
-    pub(super) fn fit_data(&mut self, now: Instant, key: Key, owned: SlotRange) -> bool {
+    pub(super) fn fit(&mut self, now: Instant, key: Key, owned: SlotRange) -> bool {
         let Some(op) = self.ops.get_mut(key) else { return false };
         let may_be_appended = op.may_be_appended();
-        let Some(data) = op.work.data_mut() else { return false };
-        let SlotRange { first, last } = data.slots();
+        let SlotRange { first, last } = op.work.slots();
         let fits = owned.first <= first;
-        let step = match data {
-            Data::Transaction(coordinator) => match coordinator.fit(fits, may_be_appended) {
+        let step = match &mut op.work {
+            Work::Commit(coordinator) => match coordinator.fit(fits, may_be_appended) {
                 Fit::Send => return true,
                 Fit::Fence => {
                     op.is_fencing = true;
@@ -45,7 +44,7 @@ impl Client {
                 }
                 Fit::Restart => Step::TryAgain,
             },
-            Data::Large(_) => return self.advance_large(now, key),
+            Work::Large(_) => return self.advance_large(now, key),
             _ if fits => return true,
             _ => Step::Fail(Usage::NoPartition { first, last }.into()),
         };
@@ -53,12 +52,12 @@ impl Client {
         false
     }
 
-    /// Completes a call or query. The result goes to the caller, or to the commit that has sent the call.
-    pub(super) fn complete_data(&mut self, now: Instant, key: Key, mut outcome: Result<Answer, Error>) {
+    /// Completes a commit, or a call that the client has sent by itself.
+    pub(super) fn complete_step(&mut self, now: Instant, key: Key, mut outcome: Result<Answer, Error>) {
         let Some(mut op) = self.take(key) else { return };
-        match op.work.data_mut() {
-            Some(Data::Transaction(_)) => return self.end_transaction(now, key, op, outcome),
-            Some(Data::Part(Part { call: Call::Prepare { .. }, .. })) => {
+        match &mut op.work {
+            Work::Commit(_) => self.end_transaction(now, key, op, outcome),
+            Work::Part(part) if matches!(part.call, Call::Prepare { .. }) => {
                 let map = self.servers.map.as_ref();
                 if let Some((parent, releases, step)) =
                     prepare::end(now, (key, &op), outcome, &mut self.ops, map)
@@ -66,9 +65,8 @@ impl Client {
                     self.send_releases(now, releases);
                     self.follow(now, parent, step);
                 }
-                return;
             }
-            Some(Data::Part(_)) => {
+            Work::Part(_) => {
                 let Some((again, parent, applied)) =
                     self.finishes.end(op, &outcome, self.servers.map.as_ref())
                 else {
@@ -80,34 +78,28 @@ impl Client {
                     let step = finish::on_ended(parent, applied, &mut self.ops);
                     self.follow(now, parent, step);
                 }
-                return;
             }
             // The outcome is still unknown, so the servers must recover the locks.
-            Some(Data::Fence(ticket, _)) => return self.finishes.end_fence(ticket),
-            Some(Data::Release(_) | Data::LargeStep(LargeStep { parent: None, .. })) => {
-                return self.finishes.in_flight -= 1;
+            Work::Fence(ticket, _) => self.finishes.end_fence(ticket),
+            Work::Release(_) | Work::LargeStep(LargeStep { parent: None, .. }) => {
+                self.finishes.in_flight -= 1
             }
-            Some(&mut Data::LargeStep(LargeStep { parent: Some(parent), .. })) => {
+            &mut Work::LargeStep(LargeStep { parent: Some(parent), .. }) => {
                 let Err(error) = outcome else { unreachable!("an answer goes to its commit") };
-                return self.follow(now, parent, LargeStep::on_error(error));
+                self.follow(now, parent, LargeStep::on_error(error));
             }
-            Some(Data::Large(run)) => {
+            Work::Large(run) => {
                 outcome = run.conclude(outcome);
                 if !matches!(outcome, Ok(Answer::Executed { verdict: Verdict::Then(_), .. })) {
                     self.abort_large(now, run.abandon());
                 }
+                let Op { attempts, group, session, bytes, .. } = op;
+                self.deliver(now, Completion { op: key.id(), outcome, attempts, group, session }, bytes);
             }
-            Some(Data::Resolve(ticket)) if outcome.is_ok() => {
-                self.settle(now, Some((ticket.session, ticket.seq)), false)
-            }
-            _ => {}
+            // No caller waits for a `Close`. If it failed, the session expires by itself.
+            Work::Close => self.groups.closing -= 1,
+            Work::Open | Work::Request(_) | Work::Forward(_) => {}
         }
-        let is_unknown = matches!(outcome, Err(Error::Unknown(_)));
-        let receipt =
-            Some(op.executed_at).filter(|index| index.0 > 0 && matches!(outcome, Ok(Answer::Forwarded(_))));
-        let completion = Completion { op: key.id(), outcome, group: op.group, session: op.session, receipt };
-        self.oversized.hand_back(completion, op.bytes, &mut self.ledger);
-        self.settle(now, op.session, is_unknown);
     }
 
     /// Starts the deferred tries for which there is room now.
@@ -169,13 +161,13 @@ impl Client {
         if now < deadline {
             self.route(now, next);
         } else {
-            self.complete_data(now, next, Err(Error::Unreachable(Wait::Answer(group))));
+            self.complete(now, next, Err(Error::Unreachable(Wait::Answer(group))));
         }
     }
 
     /// Delivers a transaction's result to the caller. Its operation has already left the table.
     fn end_transaction(&mut self, now: Instant, key: Key, mut op: Op, mut outcome: Result<Answer, Error>) {
-        let Op { group, session, bytes, bound, deadline, .. } = op;
+        let Op { attempts, group, session, bytes, bound, deadline, .. } = op;
         let may_be_appended = op.may_be_appended();
         let Some(coordinator) = op.coordinator() else { return };
         let id = self.transactions.end(key, coordinator);
@@ -197,19 +189,14 @@ impl Client {
             }
             None => {}
         }
-        let is_unknown = matches!(outcome, Err(Error::Unknown(_)));
         if self.oversized.is_allowed && coordinator.may_succeed_as_large(&outcome) {
-            let transaction = core::mem::take(&mut coordinator.transaction);
+            let transaction = core::mem::take(&mut coordinator.commit.transaction);
             self.oversized.start(now, id, transaction, (false, bytes), deadline);
             self.drive_job(now, id);
+            self.settle(now, session, false);
         } else {
-            self.oversized.hand_back(
-                Completion { op: id, outcome, group, session, receipt: None },
-                bytes,
-                &mut self.ledger,
-            );
+            self.deliver(now, Completion { op: id, outcome, attempts, group, session }, bytes);
         }
-        self.settle(now, session, is_unknown);
     }
 
     /// Unlocks the keys of a try that can never apply, in the background.
@@ -228,7 +215,7 @@ impl Client {
     #[cold]
     pub(super) fn end_fence(&mut self, now: Instant, fence: Key, updates: Vec<Update>) {
         let Some(op) = self.take(fence) else { return };
-        let Some(Data::Fence(ticket, participants)) = op.work.data() else { return };
+        let Work::Fence(ticket, participants) = &op.work else { return };
         self.finishes.end_fence(ticket);
         let batch =
             self.finishes.plan(now, None, participants, updates, self.servers.map.as_ref(), &mut self.ops);
@@ -245,7 +232,7 @@ impl Client {
         }
     }
 
-    fn send_releases(&mut self, now: Instant, releases: Vec<TurnRequest>) {
+    fn send_releases(&mut self, now: Instant, releases: Vec<KeyRequest>) {
         for release in releases.into_iter().take(self.finishes.room()) {
             let key = self.finishes.start_release(now, release, &mut self.ops);
             self.route(now, key);
@@ -272,7 +259,7 @@ impl Client {
         op.bound.get_or_insert(Bound::any_history(map.cluster));
         match op.run().and_then(|run| run.open_or_renew(now, key, map).transpose()) {
             Some(Ok(step)) => self.send_large_step(now, step),
-            Some(Err(usage)) => self.complete_data(now, key, Err(usage.into())),
+            Some(Err(usage)) => self.complete(now, key, Err(usage.into())),
             None => {}
         }
         while let Some(run) = self.ops.get_mut(key).and_then(Op::run)
@@ -293,7 +280,7 @@ impl Client {
         let patience =
             parent.and_then(|key| self.ops.get_mut(key)?.run()).map_or(RENEWAL_PERIOD, |run| run.patience);
         let bound = self.map().map(|map| Bound::any_history(map.cluster));
-        let key = self.ops.insert(Op::of_data(Data::LargeStep(step), now + patience, bound));
+        let key = self.ops.insert(Op::unrouted(Work::LargeStep(step), now + patience, bound));
         match parent.and_then(|parent| self.ops.get_mut(parent)?.run()) {
             Some(run) => run.note_sent(key),
             None => self.finishes.in_flight += 1,
@@ -303,12 +290,11 @@ impl Client {
 
     /// Handles the answer to the call `key` of a large commit.
     pub(super) fn on_large_reply(&mut self, now: Instant, key: Key, outcome: &Outcome) {
-        let Some(&Data::LargeStep(LargeStep { parent, share, .. })) =
-            self.ops.get(key).and_then(|op| op.work.data())
+        let Some(&Work::LargeStep(LargeStep { parent, share, .. })) = self.ops.get(key).map(|op| &op.work)
         else {
             return;
         };
-        let Some(parent) = parent else { return self.complete_data(now, key, Ok(Answer::NeverApplies)) };
+        let Some(parent) = parent else { return self.complete(now, key, Ok(Answer::NeverApplies)) };
         let Some(run) = self.ops.get_mut(parent).and_then(Op::run) else { return };
         let progress = match outcome {
             Outcome::Large(reply) => run.on_reply(now, key, share, reply),
@@ -351,7 +337,7 @@ impl Client {
     ) -> Result<OpId, Error> {
         check_large(&transaction, &self.ledger.limits).map_err(Invalid::into_error)?;
         // A placeholder gives the job its ID, and counts it against the limits.
-        let mut placeholder = Op::of_data(Data::Query(Query::Observe { keys: Vec::new() }), deadline, None);
+        let mut placeholder = Op::unrouted(Work::Open, deadline, None);
         let bytes = transaction.encoded_len();
         placeholder.bytes = bytes;
         let key = self.ledger.register(placeholder, &mut self.ops, &mut self.stats)?;

@@ -1,13 +1,13 @@
 //! The client's deliberate bug, for mutation tests. This crate lies below the one that defines the others.
 
-use crate::work::Data;
+use crate::work::Work;
 
 impl super::Client {
     /// Enables the mutation `PayloadResent` for the forwarded commands in progress.
     #[doc(hidden)]
     pub fn mutate_to_resend_payloads(&mut self) {
         self.ops.for_each(|entry| {
-            if let Some(Data::Forward(forward)) = entry.op.work.data_mut() {
+            if let Work::Forward(forward) = &mut entry.op.work {
                 forward.is_mutated = true;
             }
         });

@@ -7,24 +7,23 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::keys::Role;
 use haystack_wire::link::{LinkEvent, LinkId};
 use haystack_wire::message::ServerMessage;
-use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::client::{Outcome, Reply};
 use haystack_wire::message::data::Response;
 
 use super::Client;
 use crate::answers::Answered;
+use crate::data::{Answer, Request};
 use crate::download::{Downloads, Ended, Io};
 use crate::key::Key;
-use crate::ledger::Ledger;
-use crate::operation::Answer;
 use crate::ops::{Op, State, Wrapping};
 use crate::probes::is_probe;
+use crate::reasons;
 use crate::refusals::on_refused;
 use crate::routing::ended;
 use crate::servers::News;
 use crate::step::Step;
 use crate::voters::{LARGE_REPLY_BYTES, LARGE_REPLY_PAUSE};
-use crate::work::Data;
+use crate::work::Work;
 
 impl Client {
     pub(super) fn handle_events(&mut self, now: Instant) {
@@ -107,37 +106,31 @@ impl Client {
                 }
                 ServerMessage::TakesVotes(takes_votes) => self.servers.note_takes_votes(link, *takes_votes),
                 ServerMessage::Details(details) => self.servers.note_details(link, core::mem::take(details)),
-                ServerMessage::Admin { id, reply } => self.on_admin_reply(now, *id, reply.clone(), |_| {}),
+                ServerMessage::Admin { id, reply } => {
+                    self.on_admin_reply(now, *id, Answer::Admin(Box::new(reply.clone())))
+                }
                 ServerMessage::Config { id, reading } => {
-                    let keep = |ledger: &mut Ledger| ledger.reading = Some(reading.clone());
-                    self.on_admin_reply(now, *id, AdminReply::Done(String::new()), keep);
+                    self.on_admin_reply(now, *id, Answer::Config(reading.clone()))
                 }
                 ServerMessage::Actions { id, records } => {
-                    let keep = |ledger: &mut Ledger| ledger.actions = core::mem::take(records);
-                    self.on_admin_reply(now, *id, AdminReply::Done(String::new()), keep);
+                    self.on_admin_reply(now, *id, Answer::Actions(core::mem::take(records)))
                 }
-                ServerMessage::Inspected { id, findings } => match Key::of_request_id(*id).0 {
-                    key if self.ops.get(key).is_some_and(|op| op.work.is_inspection()) => {
-                        self.take(key);
-                        self.ledger.complete_inspection((key.id(), Ok((**findings).clone())));
-                    }
-                    _ => self.stats.late += 1,
-                },
+                ServerMessage::Inspected { id, findings } => {
+                    self.on_admin_reply(now, *id, Answer::Findings(findings.clone()))
+                }
             }
             Ok(())
         });
         self.stats.malformed += u64::from(read.is_err());
     }
 
-    /// Completes an admin request. `keep` stores what its answer cannot hold.
     #[cold]
-    fn on_admin_reply(&mut self, now: Instant, id: u64, reply: AdminReply, keep: impl FnOnce(&mut Ledger)) {
+    fn on_admin_reply(&mut self, now: Instant, id: u64, answer: Answer) {
         let (key, _) = Key::of_request_id(id);
-        if !self.ops.get(key).is_some_and(|op| op.work.is_admin()) {
-            return self.stats.late += 1;
+        match self.ops.get(key).map(|op| &op.work) {
+            Some(Work::Request(Request::Admin(..))) => self.complete(now, key, Ok(answer)),
+            _ => self.stats.late += 1,
         }
-        keep(&mut self.ledger);
-        self.complete(now, key, Ok(Answer::Admin(Box::new(reply))));
     }
 
     /// Handles a map that makes the daemon on `link` a member of the selected cluster.
@@ -226,6 +219,7 @@ impl Client {
                 _ => return,
             }
         }
+        reasons::restore(&op.work, &mut reply.outcome);
         if let Outcome::Refused(refusal) = &reply.outcome {
             // Only the first reply to an attempt shows whether that attempt was appended.
             if !op.end_attempt(attempt) {
@@ -235,7 +229,7 @@ impl Client {
             let step = on_refused(now, (link, attempt), op, refusal.clone(), servers, groups, stats);
             return self.follow(now, key, step);
         }
-        if let Some(sent) = op.sent(attempt).filter(|_| op.work.data().is_none_or(Data::is_prompt)) {
+        if let Some(sent) = op.sent(attempt).filter(|_| op.work.is_prompt()) {
             self.retries.answer_time.sample(now - sent);
         }
         if reply.hint.is_none() && !matches!(reply.outcome, Outcome::Stale { .. }) {
@@ -254,26 +248,22 @@ impl Client {
     #[inline]
     fn on_outcome(&mut self, now: Instant, key: Key, attempt: u32, outcome: &mut Outcome) {
         let Some(entry) = self.ops.entry(key) else { return };
+        if matches!(
+            (&entry.op.work, &*outcome),
+            (Work::LargeStep(_), Outcome::Large(_) | Outcome::Response(_))
+        ) {
+            return self.on_large_reply(now, key, outcome);
+        }
+        if matches!(outcome, Outcome::Response(it) if matches!(**it, Response::TooLarge))
+            && self.downloads.wrap(entry.op)
+        {
+            return self.route_again(now, key);
+        }
         let answered = Answered { entry, attempt, groups: &mut self.groups, stats: &mut self.stats };
-        let step = match (answered.entry.op.work.data(), &*outcome) {
-            (None, _) => match answered.on_plain(outcome) {
-                Step::Answer(answer) => return self.complete(now, key, Ok(answer)),
-                step => step,
-            },
-            (Some(Data::LargeStep(_)), Outcome::Large(_) | Outcome::Response(_)) => {
-                return self.on_large_reply(now, key, outcome);
-            }
-            _ => {
-                let is_too_large =
-                    matches!(outcome, Outcome::Response(it) if matches!(**it, Response::TooLarge));
-                if is_too_large && self.downloads.wrap(answered.entry.op) {
-                    Step::Reroute
-                } else {
-                    answered.on_data(now, outcome, self.retries.timeouts.retry)
-                }
-            }
-        };
-        self.follow(now, key, step);
+        match answered.on_answer(now, outcome, self.retries.timeouts.retry) {
+            Step::Answer(answer) => self.complete(now, key, Ok(answer)),
+            step => self.follow(now, key, step),
+        }
     }
 
     /// Handles a reply that no operation waits for.

@@ -6,11 +6,12 @@ use haystack_wire::link::SendError;
 use haystack_wire::message::client::Refusal;
 
 use super::Client;
+use crate::completion::{Answer, Completion, OpId};
+use crate::data::Request;
 use crate::error::{Error, Wait};
 use crate::groups::Ready;
 use crate::key::Key;
 use crate::large::{RESTART_PAUSE, Run};
-use crate::operation::{Answer, Completion, OpId, Operation};
 use crate::ops::{Op, State};
 use crate::retry::expire;
 use crate::routing::{bind, locate};
@@ -41,7 +42,6 @@ impl Client {
             Step::Malformed => self.stats.malformed += 1,
             Step::Late => self.stats.late += 1,
             Step::Answer(answer) => self.complete(now, key, Ok(answer)),
-            Step::DataAnswer(answer) => self.complete_data(now, key, Ok(answer)),
             Step::Fail(Error::Unreachable(Wait::Connection)) => {
                 self.complete(now, key, Err(Error::Unreachable(self.servers.connection_wait(now))))
             }
@@ -56,6 +56,8 @@ impl Client {
                 let Some(op) = self.ops.get_mut(key) else { return };
                 let Some(number @ (session, _)) = op.session.take() else { return };
                 op.bound = None;
+                op.is_fencing = false;
+                op.fenced_for = None;
                 self.groups.finish(number);
                 self.route_again(now, key);
                 self.pump(now, session.group);
@@ -132,7 +134,7 @@ impl Client {
                 None => self.park(now, key),
             };
         }
-        if matches!(op.work, Work::Admin { .. }) {
+        if matches!(op.work, Work::Request(Request::Admin(..))) {
             return self.attempt(now, key);
         }
         let Some(map) = &self.servers.map else { return self.park(now, key) };
@@ -140,8 +142,11 @@ impl Client {
             Ok(owned) => owned,
             Err(error) => return self.complete(now, key, Err(error)),
         };
-        if let (Work::Data(_), Some(owned)) = (&op.work, owned) {
-            let is_ready = self.fit_data(now, key, owned);
+        // The partition of a sole key fits it.
+        let may_span =
+            !matches!(op.work, Work::Request(Request::Get { .. } | Request::Write(_) | Request::Add(_)));
+        if let Some(owned) = owned.filter(|_| may_span && op.work.has_slots()) {
+            let is_ready = self.fit(now, key, owned);
             let Some(ready) = self.ops.get_mut(key).filter(|_| is_ready) else { return };
             op = ready;
         }
@@ -231,7 +236,7 @@ impl Client {
         let Some(mut entry) = self.ops.entry(key) else { return };
         if let Some(map) = &self.servers.map {
             bind(map, entry.op);
-            if matches!(entry.op.work, Work::Data(_))
+            if matches!(entry.op.work, Work::Commit(_))
                 && let Some(step) = self.transactions.start(
                     &mut entry,
                     map,
@@ -266,34 +271,26 @@ impl Client {
     pub(super) fn complete(&mut self, now: Instant, key: Key, outcome: Result<Answer, Error>) {
         // Borrow the operation instead of moving it: it is large, and few fields are needed.
         let Some(op) = self.ops.get(key) else { return };
-        match (&op.work, &outcome) {
-            (Work::Data(_), Err(error)) => return self.complete_data(now, key, Err(error.clone())),
-            (work, Err(error)) if work.is_inspection() => {
-                self.take(key);
-                return self.ledger.complete_inspection((key.id(), Err(error.clone())));
-            }
-            _ => {}
-        }
         let Op { state, group, session, attempts, bytes, .. } = *op;
-        let is_close = matches!(op.work, Work::Close);
         let resolved = match &op.work {
-            Work::User(Operation::Resolve(ticket)) if outcome.is_ok() => Some((ticket.session, ticket.seq)),
-            _ => None,
+            Work::Request(Request::Resolve(ticket, _)) => Some((ticket.session, ticket.seq)),
+            Work::Request(_) | Work::Forward(_) => None,
+            _ => return self.complete_step(now, key, outcome),
         };
         self.ops.remove(key);
         self.unlist(key, state, group);
-        if is_close {
-            // No caller waits for a `Close`. If it failed, the session expires by itself.
-            self.groups.closing -= 1;
-            return;
-        }
-        let is_unknown = matches!(outcome, Err(Error::Unknown(_)));
         // The caller now knows the outcome, so the group need not keep the reply any longer.
-        if let Some(number) = resolved {
-            self.groups.finish(number);
-        }
-        self.ledger.complete(Completion { op: key.id(), outcome, attempts, group, session }, bytes);
-        self.settle(now, session, is_unknown);
+        self.settle(now, resolved.filter(|_| outcome.is_ok()), false);
+        self.deliver(now, Completion { op: key.id(), outcome, attempts, group, session }, bytes);
+    }
+
+    /// Passes on the completion of an operation of this size, which has left the table.
+    #[inline]
+    pub(super) fn deliver(&mut self, now: Instant, completion: Completion, bytes: usize) {
+        let number = completion.session;
+        let is_unknown = matches!(completion.outcome, Err(Error::Unknown(_)));
+        self.oversized.hand_back(completion, bytes, &mut self.ledger);
+        self.settle(now, number, is_unknown);
     }
 
     /// Records that a write has ended, which may free room in its session's window for a queued write.

@@ -17,12 +17,11 @@ use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Change, Listed, TransactionId, Update};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::patch::Patch;
 use haystack_wire::slot::slot_of;
 use thiserror::Error;
 
-use super::request::{Answer, Request};
 use super::task::{RETRY_PAUSE, Tag, contains, is_transient};
+use super::{Answer, Request};
 use crate::error::{Error, Usage};
 use collection::Collection;
 
@@ -477,9 +476,7 @@ impl Backup {
             let part = self.parts.iter().position(|part| contains(part.slots, slot_of(&lock.key)))?;
             let listed = Listed { key: lock.key.clone(), item };
             match change {
-                Some(Change::Edit(edit)) if !Patch::is(edit) => {
-                    self.request_rows(part, Collection::edited(listed, edit), None)
-                }
+                Some(Change::Edit(edit)) => self.request_rows(part, Collection::edited(listed, edit), None),
                 Some(Change::Put { .. }) => strings.push(listed),
                 _ if listed.item.value.is_empty() => self.request_rows(part, Collection::new(listed), None),
                 _ => strings.push(listed),

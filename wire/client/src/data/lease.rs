@@ -15,9 +15,9 @@ use haystack_wire::message::data::{
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::time::earliest;
 
-use super::request::{Answer, Invalid, Request};
 use super::task::{RETRY_PAUSE, Tag, TaskError, is_transient};
 use super::watcher::Watcher;
+use super::{Answer, Form, Invalid, Request};
 use crate::error::{Error, Ticket};
 
 /// The minimum time to live of a lock. To survive a failover, a lock needs a time to live of a few seconds.
@@ -264,7 +264,7 @@ impl Lease {
 
     fn next_step(&self) -> (Step, Request) {
         if let Some(ticket) = &self.unknown {
-            return (Step::Fence, Request::Resolve(ticket.clone()));
+            return (Step::Fence, Request::Resolve(ticket.clone(), Form::Transaction));
         }
         let expiry = Expiry::After(self.ttl.as_millis() as u64);
         let is_owner = Test::Value(self.owner.clone());
@@ -281,7 +281,7 @@ impl Lease {
         if step == Step::Acquire {
             transaction.otherwise.push(Op { key: self.name.clone(), action: Action::Get });
         }
-        (step, Request::Transaction(transaction))
+        (step, transaction.into())
     }
 
     /// Handles a reply showing that this lease owns the key. `sent`, if known, is the send time of the request that set

@@ -11,8 +11,8 @@ use haystack_wire::message::data::{Listed, Pattern, Query, Response, TypedEntry}
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::slot::slot_of;
 
-use super::request::{Answer, Request};
 use super::task::{RETRY_PAUSE, Tag, TaskError, contains, slots_of, split_above};
+use super::{Answer, Request};
 use crate::error::{Error, Usage};
 
 /// The size in bytes of a partition's first page. Each further page is four times larger, so the cost is proportional

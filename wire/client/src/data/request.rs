@@ -1,18 +1,18 @@
-//! Transactions and queries, their answers and their limits.
+//! The requests of a client, and their limits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::ids::{GroupId, LogIndex, SessionId, Version};
+use haystack_wire::ids::LogIndex;
 use haystack_wire::message::addition::Addition;
-use haystack_wire::message::backup::{BackupReply, BackupRequest};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::chain::Predecessor;
-use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::client::{VALUE_LIMIT, Write};
 use haystack_wire::message::data::{
-    Action, Expiry, KEYS_MAX, OPERATIONS_MAX, Query, Response, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test,
-    Transaction, Verdict,
+    Action, Expiry, KEYS_MAX, OPERATIONS_MAX, Query, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test, Transaction,
 };
 use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::flush::Flush;
@@ -20,114 +20,139 @@ use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::scope::ScopeRequest;
 use haystack_wire::message::tracking::TrackRequest;
-use haystack_wire::message::turn::{CommitOptions, TurnRequest};
+use haystack_wire::message::turn::CommitOptions;
 use thiserror::Error;
 
+#[cfg(doc)]
+use super::Answer;
+use super::{AdminTarget, Control, Form};
 use crate::config::Limits;
 use crate::error::{Error, Ticket, Usage};
-use crate::operation::OpId;
 
 /// An upper bound on the bytes that an `Execute` adds to its encoded transaction, not counting keys locked in other
 /// partitions.
 pub(crate) const EXECUTE_OVERHEAD: usize = 64;
 
-/// A transaction, a query, or a step of a task.
+/// Anything that a client can submit. Each write is applied at most once.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Request {
-    /// Runs a transaction at most once, in one partition or across several. Answered by [`Answer::Executed`]. See also
+    /// Reads a key. Answered by [`Answer::Read`] or [`Answer::Stale`].
+    Get {
+        /// The key.
+        key: Bytes,
+        /// Whether any replica may answer.
+        stale: bool,
+    },
+    /// Writes a key, more cheaply than the equivalent commit. Answered by [`Answer::Applied`].
+    Write(Write),
+    /// See [`Operation::Scan`](crate::Operation::Scan). Answered by [`Answer::Page`].
+    Scan {
+        /// The partition's slots.
+        slots: SlotRange,
+        /// The key after which the page begins.
+        after: Option<Bytes>,
+        /// The approximate bytes of the page.
+        limit: u32,
+    },
+    /// Runs a transaction, in one partition or across several. Answered by [`Answer::Executed`]. See also
     /// [`Client::allow_large_writes`](crate::Client::allow_large_writes).
-    Transaction(Transaction),
-    /// Settles a transaction or a plain write whose outcome is unknown. Answered by [`Answer::Executed`],
-    /// [`Answer::NeverApplies`] or [`Answer::Expired`]. A forwarded command that applied gives [`Answer::Forwarded`].
+    Commit(Box<Commit>),
+    /// Commits any amount of data, in one partition or across several. Answered by [`Answer::Executed`] without
+    /// results: `Then`, or `Otherwise` if a condition has failed. Its position is the version of the last write to the
+    /// commit's highest slot.
     ///
-    /// A plain write is reported like the equivalent transaction. A PUT or a successful CAS is `Then([Done])` without a
-    /// previous version, a DELETE is `Then([Done])`, and a failed CAS is `Otherwise([Got])`.
-    Resolve(Ticket),
-    /// Queries one partition. Answered by [`Answer::Response`]. It fails with [`Usage::NoPartition`] if no partition has
-    /// exactly the slots of a `List`, `Count` or `Watch`, or all keys of a `Read` or `Observe`.
-    Query(Query),
-    /// A step of a [`Backup`](super::Backup). Answered by [`Answer::Backup`].
-    Backup(Box<BackupRequest>),
-    /// Reads or reserves keys of one partition before a [`Self::Commit`]. Answered and routed like an `Observe` query.
-    Turn(TurnRequest),
-    /// Like [`Self::Transaction`], with options for its admission by the leaders. `is_immediate` is ignored: the client
-    /// sets it on the calls that it sends in parallel.
-    Commit(Transaction, CommitOptions),
-    /// Like [`Self::Commit`], but refused as `Forbidden` if one of the absent keys may have been set meanwhile. The
-    /// transaction must write, and have a condition on each of those keys.
-    Guarded(Transaction, CommitOptions, Absences),
-    /// Hands a command to the executor beside a partition's leader, at most once. It needs all
-    /// rights. Answered by [`Answer::Forwarded`], or by [`Answer::NeverApplies`] if it was fenced or there is no executor.
+    /// The time until the deadline limits each stall, not the whole commit. It fails with [`Usage::NoPartition`] if it
+    /// moves a collection between partitions.
+    Large(Box<LargeCommit>),
+    /// Deletes databases or prefixes in one partition. Answered by [`Answer::Flushed`] or [`Answer::Unsuited`].
+    Flush(Flush),
+    /// Adds elements to a collection. Answered by [`Answer::Added`] or [`Answer::Unsuited`].
+    Add(Addition),
+    /// Hands a command to the executor beside the leader of the key's partition. It needs all rights. Answered by
+    /// [`Answer::Forwarded`], or by [`Answer::NeverApplies`] if it was fenced or there is no executor.
     Forward {
         /// The key that selects the partition.
         key: Bytes,
         /// The command.
         payload: Bytes,
     },
-    /// Like [`Self::Commit`], and if the verdict is `Then`, caches the replies of forwarded commands. If the home
-    /// partition cannot use the numbers of some receipts, nothing changes, and the verdict is `Otherwise` with their
-    /// positions as `Number` results. Receipts need all rights. If a key of another partition is busy,
-    /// the answer may be [`Answer::NeverApplies`].
-    CommitFor(Transaction, CommitOptions, Vec<Receipt>),
-    /// Like [`Self::Guarded`] and [`Self::CommitFor`] together, and after predecessors.
-    CommitWith(Transaction, CommitOptions, Box<Riders>),
-    /// Commits any amount of data at most once, in one partition or across several.  Answered by
-    /// [`Answer::Executed`] without results: `Then`, or `Otherwise` if a condition has failed. Its position is the version
-    /// of the last write to the commit's highest slot.
-    ///
-    /// The time until the deadline limits each stall, not the whole commit. It fails with [`Usage::NoPartition`] if it
-    /// moves a collection between partitions.
-    Large(Box<LargeCommit>),
-    /// For the Redis gateway: uses a tracker. Answered by [`Answer::Response`].
-    #[doc(hidden)]
+    /// Settles a write whose outcome is unknown. Answered in the given form, or by [`Answer::NeverApplies`] or
+    /// [`Answer::Expired`].
+    Resolve(Ticket, Form),
+    /// Queries one partition. Answered by [`Answer::Response`]. It fails with [`Usage::NoPartition`] if no partition has
+    /// exactly the slots of a `List`, `Count` or `Watch`, or all keys of a `Read` or `Observe`.
+    Query(Query),
+    /// Reads or reserves keys of one partition before a commit. Answered and routed like an `Observe` query.
+    Keys(KeyRequest),
+    /// Uses a tracker. Answered by [`Answer::Response`].
     Track(Box<TrackRequest>),
-    /// For the Redis gateway: takes or checks a turn on scopes. Answered by [`Answer::Response`].
-    #[doc(hidden)]
+    /// Takes or checks a turn on scopes. Answered by [`Answer::Response`].
     Scope(Box<ScopeRequest>),
-    /// For the Redis gateway: like [`Self::Large`], but the verdict is also `Otherwise` if a key is busy, a partition has
-    /// split or a check has failed.
-    #[doc(hidden)]
-    Scoped(Box<ScopedCommit>),
+    /// A step of a [`Backup`](super::Backup). Answered by [`Answer::Backup`].
+    Backup(Box<BackupRequest>),
+    /// A request to a daemon, and not to a partition.
+    Admin(AdminTarget, Control),
 }
 
-/// A large commit that is decided only if a turn on scopes has lasted until all its keys are locked.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScopedCommit {
-    pub commit: LargeCommit,
-    pub turn: u64,
-    /// A check for each partition in which the turn has scopes.
-    pub checks: Vec<ScopeRequest>,
-}
-
-/// What a commit carries besides its transaction.
+/// A transaction, with what its partitions must check besides its conditions. A leader may
+/// [decline](haystack_wire::message::client::Decline) a commit that has any of these.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Riders {
-    /// See [`Request::Guarded`].
+pub struct Commit {
+    /// The conditions and the operations.
+    pub transaction: Transaction,
+    /// For its admission by the leaders. `is_immediate` concerns only the home partition.
+    pub options: CommitOptions,
+    /// Keys that must not have been set since their read. The transaction must write, and have a condition on each.
     pub absences: Absences,
-    /// See [`Request::CommitFor`]. Without a list, the client waits for the busy keys of other partitions.
-    pub receipts: Option<Vec<Receipt>>,
+    /// The replies of forwarded commands, which are cached if the verdict is `Then`. If the home partition cannot use
+    /// them all, the answer is [`Answer::Unusable`]. They need all rights, and a transaction without `otherwise`.
+    pub receipts: Vec<Receipt>,
     /// Transactions of this client, by their [numbers](crate::Client::number), that must have succeeded in the same
-    /// partition. Otherwise the verdict is `Otherwise`. They need all rights, and a full partition
-    /// refuses them as `Forbidden`.
+    /// partition. Otherwise the conditions fail. They need all rights.
     pub after: Vec<Predecessor>,
-    /// Whether the leader refuses the commit as `Forbidden` if it would wait for a key, or would probably find a tested
-    /// version changed. A conflict then takes no round of consensus.
-    pub is_tentative: bool,
-    /// For the Redis gateway: is sent in place of the transaction, which must write one key of the same slot.
-    #[doc(hidden)]
-    pub substitute: Option<Box<Substitute>>,
+    /// Whether the caller would rather read again than wait for a key of another partition. The answer is then
+    /// [`Answer::NeverApplies`]. See also [`Client::poll_decided`](crate::Client::poll_decided).
+    pub is_optimistic: bool,
+    /// Whether the conditions ensure that no edit grows its collection. Full partitions other than the home, which cannot
+    /// see that, then admit the commit.
+    pub is_overwrite: bool,
 }
 
-/// A write that is numbered, retried and fenced like a transaction, but that no transaction can express.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Substitute {
-    Flush(Flush),
-    Add(Addition),
+impl From<Transaction> for Commit {
+    fn from(transaction: Transaction) -> Self {
+        Self { transaction, ..Self::default() }
+    }
+}
+
+impl Commit {
+    /// Whether only an `ExecuteFor` can carry the commit.
+    pub(crate) const fn names_others(&self) -> bool {
+        !self.receipts.is_empty() || !self.after.is_empty()
+    }
+
+    /// Whether the commit is only a transaction.
+    pub(crate) fn is_bare(&self) -> bool {
+        !self.names_others()
+            && !self.is_optimistic
+            && self.absences.is_empty()
+            && self.options == CommitOptions::default()
+    }
+
+    /// Whether the commit may change anything. With predecessors, even a read uses a sequence number.
+    pub fn writes(&self) -> bool {
+        self.names_others() || !self.transaction.is_read_only()
+    }
+
+    pub(crate) const fn form(&self) -> Form {
+        if self.receipts.is_empty() { Form::Transaction } else { Form::Receipts }
+    }
+
+    /// The encoded length of the transaction, the receipts and the predecessors.
+    pub(crate) fn bytes(&self) -> usize {
+        let receipts = self.receipts.iter().map(Receipt::encoded_len);
+        self.transaction.encoded_len()
+            + receipts.chain(self.after.iter().map(Predecessor::encoded_len)).sum::<usize>()
+    }
 }
 
 /// A transaction that need not fit one log entry (docs/internals/partitions.md#large-commits).
@@ -142,19 +167,43 @@ pub struct LargeCommit {
     pub absences: Absences,
     /// Whether the commit removes about as much as it adds, so that a full store may admit it.
     pub is_draining: bool,
+    /// A turn on scopes, and a check of it for each of its partitions. The commit is decided only if the turn has lasted
+    /// until all keys are locked. The verdict is also `Otherwise` if a key is busy or a partition has split.
+    pub turn: Option<(u64, Vec<ScopeRequest>)>,
 }
 
 /// Keys that were read as absent, each with the log position of that read.
 pub type Absences = BTreeMap<Bytes, LogIndex>;
 
-#[doc(hidden)]
-impl From<KeyRequest> for Request {
-    fn from(request: KeyRequest) -> Self {
-        Self::Turn(request.into())
+impl From<Commit> for Request {
+    fn from(commit: Commit) -> Self {
+        Self::Commit(Box::new(commit))
+    }
+}
+
+impl From<Transaction> for Request {
+    fn from(transaction: Transaction) -> Self {
+        Commit::from(transaction).into()
     }
 }
 
 impl Request {
+    /// A request to a daemon.
+    pub fn admin(target: AdminTarget, request: impl Into<Control>) -> Self {
+        Self::Admin(target, request.into())
+    }
+
+    /// The form of a write's answer.
+    pub const fn form(&self) -> Form {
+        match self {
+            Self::Write(_) => Form::Plain,
+            Self::Commit(commit) => commit.form(),
+            Self::Flush(_) => Form::Flush,
+            Self::Add(_) => Form::Addition,
+            _ => Form::Transaction,
+        }
+    }
+
     /// How long the leader may hold the request. Its deadline should allow for this on top of the usual timeout.
     pub fn wait(&self) -> Duration {
         match self {
@@ -165,48 +214,6 @@ impl Request {
             _ => Duration::ZERO,
         }
     }
-}
-
-/// The answer to a [`Request`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Answer {
-    /// The transaction was evaluated.
-    Executed {
-        /// The transaction's position in its home partition's log, which is the version of the values that it set
-        /// there. A transaction that ran as a read saw all entries below this position. A transaction that never
-        /// reached its home has [`UNCOMMITTED`](haystack_wire::message::data::UNCOMMITTED).
-        at: Version,
-        /// The transaction's result.
-        verdict: Verdict,
-    },
-    /// The answer to a query.
-    Response(Response),
-    /// A `Resolve` established that the operation was never applied and never will be.
-    NeverApplies,
-    /// A `Resolve` arrived after the session expired. The operation may have been applied, but cannot be applied later.
-    Expired,
-    /// The answer to a step of a backup.
-    Backup(Box<BackupReply>),
-    /// The reply to a [`Request::Forward`], from its executor or from its receipt.
-    Forwarded(Bytes),
-}
-
-/// A completed [`Request`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Completion {
-    /// The ID that was returned when the request was submitted.
-    pub op: OpId,
-    /// The request's result.
-    pub outcome: Result<Answer, Error>,
-    /// The group that answered or was asked last. For a transaction, this is its home partition.
-    pub group: GroupId,
-    /// The session and sequence number of a transaction's last try, if assigned. Tests use them to check that no
-    /// transaction is applied twice.
-    pub session: Option<(SessionId, u64)>,
-    /// The log position of a forwarded command's receipt, if the answer has come from there.
-    pub receipt: Option<LogIndex>,
 }
 
 /// Why a transaction or a lock cannot be submitted.

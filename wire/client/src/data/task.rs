@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Pattern, WATCHERS_MAX};
 use haystack_wire::slot::SLOTS;
 use thiserror::Error;
@@ -64,10 +63,12 @@ impl TaskError {
 
 /// Whether the same request may succeed later.
 pub(super) const fn is_transient(error: &Error) -> bool {
+    if let Error::Refused(refusal) = error {
+        return !refusal.is_final();
+    }
     !matches!(
         error,
-        Error::Refused(Refusal::Malformed | Refusal::Forbidden | Refusal::TooLarge { .. } | Refusal::Full)
-            | Error::Usage(Usage::KeyTooLong { .. } | Usage::ValueTooLong { .. } | Usage::NoAddress)
+        Error::Usage(Usage::KeyTooLong { .. } | Usage::ValueTooLong { .. } | Usage::NoAddress)
             | Error::Invalid(_)
             | Error::ClusterConflict(_)
             | Error::Unresolvable

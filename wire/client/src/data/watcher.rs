@@ -10,9 +10,9 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::slot_of;
 
-use super::request::{Answer, Request};
 use super::task::{RETRY_PAUSE, Tag, TaskError, contains, is_transient, slots_of, split_above};
 use super::token::{Position, ResumeToken, fingerprint};
+use super::{Answer, Request};
 use crate::error::{Error, Usage};
 
 /// How long a leader may hold a long poll when a single partition is watched. This bounds how long a silently failed

@@ -210,7 +210,9 @@ impl Parts {
             Some(Action::Delete) => Step::Change(Change::Delete),
             Some(Action::Expire(expiry)) => Step::Change(Change::Expire(expiry)),
             Some(Action::Touch(expiry)) => Step::Change(Change::Touch(expiry)),
-            Some(Action::Get | Action::GetNonEmpty | Action::Inspect | Action::Increment(_)) => return None,
+            Some(
+                Action::Get | Action::GetNonEmpty | Action::Inspect | Action::Increment(_) | Action::Patch(_),
+            ) => return None,
         };
         self.push(&entry, step, true);
         Some(())

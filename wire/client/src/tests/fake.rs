@@ -23,7 +23,7 @@ use haystack_wire::rng::Rng;
 use haystack_wire::slot::slot_of;
 
 use crate::error::Error;
-use crate::{Answer, Client, Completion, Config, OpId, Operation, data};
+use crate::{Answer, Client, Completion, Config, OpId, Operation};
 
 /// How a daemon handles a request.
 #[derive(Clone, Debug)]
@@ -79,7 +79,6 @@ pub(super) struct ClientSim {
     pub(super) client: Client,
     pub(super) daemons: Vec<Daemon>,
     pub(super) done: BTreeMap<OpId, Completion>,
-    pub(super) data_done: BTreeMap<OpId, data::Completion>,
     pub(super) network: Network<Vec<u8>, SocketAddr>,
     pub(super) rng: Rng,
 }
@@ -119,15 +118,7 @@ impl ClientSim {
         let mut config = Config::new(nodes.iter().map(|(_, addr)| *addr).collect());
         change(&mut config);
         let client = Client::new(config, now, rng.fork()).unwrap();
-        Self {
-            now,
-            client,
-            daemons,
-            done: BTreeMap::new(),
-            data_done: BTreeMap::new(),
-            network: Network::new(seed, lossy(0.0)),
-            rng,
-        }
+        Self { now, client, daemons, done: BTreeMap::new(), network: Network::new(seed, lossy(0.0)), rng }
     }
 
     pub(super) fn cluster(&self) -> std::cell::RefMut<'_, Cluster> {
@@ -228,9 +219,6 @@ impl ClientSim {
         }
         while let Some(completion) = self.client.poll_completion() {
             assert!(self.done.insert(completion.op, completion).is_none(), "an operation ends once");
-        }
-        while let Some(completion) = self.client.poll_data_completion() {
-            assert!(self.data_done.insert(completion.op, completion).is_none(), "an operation ends once");
         }
     }
 

@@ -7,6 +7,7 @@ use haystack_wire::message::client::{Command, Effect, Refusal, SESSION_WINDOW};
 use haystack_wire::message::directory::Partition;
 
 use super::fake::{Act, ClientSim, STATUS, key_of, ms, value};
+use crate::data::Request;
 use crate::error::{Error, Usage};
 use crate::{AdminTarget, Answer, Operation};
 
@@ -367,12 +368,13 @@ fn admin_requests_reach_their_target_and_mutating_ones_are_never_resent() {
     let mut sim = ClientSim::new(12, 3, 1);
     let deadline = sim.now + ms(4000);
     let target = AdminTarget::Address(sim.daemons[1].addr);
-    let op = sim.client.submit_admin(sim.now, target, STATUS, deadline).unwrap();
+    let op = sim.client.submit(sim.now, Request::admin(target, STATUS), deadline).unwrap();
     let Ok(Answer::Admin(reply)) = sim.finish(op) else { panic!("no answer") };
     assert_eq!(*reply, AdminReply::Done("Status at 1".into()));
     let target = AdminTarget::Node(sim.daemons[2].node);
     sim.daemons[2].script.push_back(Act::Ignore);
-    let op = sim.client.submit_admin(sim.now, target, AdminRequest::AbandonOldData, deadline).unwrap();
+    let op =
+        sim.client.submit(sim.now, Request::admin(target, AdminRequest::AbandonOldData), deadline).unwrap();
     let completion = sim.complete(op);
     assert!(matches!(completion.outcome, Err(Error::Timeout(_))));
     assert_eq!(completion.attempts, 1);
@@ -384,10 +386,10 @@ fn a_maintenance_request_is_answered_like_an_admin_request_and_sent_once() {
     let deadline = sim.now + ms(4000);
     let request = haystack_wire::message::maintenance::Maintenance::EndRestore;
     let target = AdminTarget::Address(sim.daemons[1].addr);
-    let op = sim.client.submit_maintenance(sim.now, target, request, deadline).unwrap();
+    let op = sim.client.submit(sim.now, Request::admin(target, request), deadline).unwrap();
     assert_eq!(sim.finish(op), Ok(Answer::Admin(Box::new(AdminReply::Done("EndRestore at 1".into())))));
     sim.daemons[1].script.push_back(Act::Ignore);
-    let op = sim.client.submit_maintenance(sim.now, target, request, deadline).unwrap();
+    let op = sim.client.submit(sim.now, Request::admin(target, request), deadline).unwrap();
     let completion = sim.complete(op);
     assert!(matches!(completion.outcome, Err(Error::Timeout(_))));
     assert_eq!(completion.attempts, 1);
@@ -402,7 +404,7 @@ fn after_an_admin_request_times_out_the_next_goes_to_another_daemon() {
         let mut order = || {
             let request = AdminRequest::AbandonOldData;
             let deadline = sim.now + ms(4000);
-            let op = sim.client.submit_admin(sim.now, AdminTarget::Any, request, deadline).unwrap();
+            let op = sim.client.submit(sim.now, Request::admin(AdminTarget::Any, request), deadline).unwrap();
             sim.finish(op)
         };
         let first = order();
@@ -418,7 +420,8 @@ fn a_status_request_fails_over_to_a_daemon_that_answers() {
     sim.cluster().map = None;
     sim.daemons[0].alive = false;
     sim.daemons[1].script.push_back(Act::Ignore);
-    let op = sim.client.submit_admin(sim.now, AdminTarget::Any, STATUS, sim.now + ms(4000)).unwrap();
+    let op =
+        sim.client.submit(sim.now, Request::admin(AdminTarget::Any, STATUS), sim.now + ms(4000)).unwrap();
     assert!(matches!(sim.finish(op), Ok(Answer::Admin(_))));
 }
 

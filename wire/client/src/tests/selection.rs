@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::fake::{ClientSim, STATUS, ms};
+use crate::data::Request;
 use crate::error::Error;
 use crate::{AdminTarget, Answer, Operation};
 use haystack_fake::cluster::Cluster;
@@ -26,7 +27,8 @@ fn requests_fail_unsent_while_the_configured_addresses_lead_to_two_clusters() {
         let mut sim = ClientSim::new(1, 3, 1);
         let original = sim.daemons[0].cluster.clone();
         split_off(&mut sim, index);
-        let status = sim.client.submit_admin(sim.now, AdminTarget::Any, STATUS, sim.now + ms(5000)).unwrap();
+        let status =
+            sim.client.submit(sim.now, Request::admin(AdminTarget::Any, STATUS), sim.now + ms(5000)).unwrap();
         let error = put(&mut sim).unwrap_err();
         assert!(error.is_cluster_conflict() && error.is_definite(), "{error}");
         assert_eq!(sim.finish(status), Err(error.clone()));

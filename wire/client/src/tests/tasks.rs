@@ -272,12 +272,12 @@ impl Locking {
     fn poll(&mut self, millis: u64) -> Option<(Tag, &'static str)> {
         let (tag, request) = self.0.poll_request(&self.1, at(millis))?;
         let name = match request {
-            Request::Transaction(transaction) => match transaction.then[0].action {
+            Request::Commit(commit) => match commit.transaction.then[0].action {
                 Action::Put { .. } => "acquire",
                 Action::Expire(_) => "renew",
                 _ => "release",
             },
-            Request::Resolve(_) => "resolve",
+            Request::Resolve(..) => "resolve",
             Request::Query(_) => "watch",
             Request::Backup(_) => "backup",
             other => panic!("a lease sent {other:?}"),

@@ -1,6 +1,7 @@
 //! The rules of the transaction coordinator, and the routing of queries (docs/internals/partitions.md#transactions).
 
 mod forwarding;
+mod reasons;
 
 use bytes::Bytes;
 use haystack_fake::cluster::decode_call;
@@ -15,12 +16,13 @@ use haystack_wire::message::data::{
     Action, Call, Failure, Kind, Op, OpResult, Pattern, Query, Transaction, TransactionId, UNCOMMITTED,
     Verdict, Wanted,
 };
+use haystack_wire::message::fetch::{Hold, KeyRequest};
 use haystack_wire::message::large::{LARGE_SEQ, LargeCall, LargeReply, Share};
-use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
+use haystack_wire::message::turn::Envelope;
 use haystack_wire::slot::slot_of;
 
 use super::fake::{Act, ClientSim, key_of, lossy, ms, value};
-use crate::data::{Answer, LargeCommit, Request};
+use crate::data::{Answer, Commit, Form, LargeCommit, Request};
 use crate::error::Error;
 use crate::key::Key;
 use crate::step::Step;
@@ -34,7 +36,7 @@ fn key(eighth: u16) -> Bytes {
 
 fn on_each(eighths: &[u16], action: &Action) -> Request {
     let then = eighths.iter().map(|eighth| Op { key: key(*eighth), action: action.clone() }).collect();
-    Request::Transaction(Transaction { then, ..Transaction::default() })
+    Request::from(Transaction { then, ..Transaction::default() })
 }
 
 fn increment(eighths: &[u16]) -> Request {
@@ -60,16 +62,20 @@ fn has_envelope(request: &Sent) -> bool {
     matches!(&request.body, RequestBody::Command(bytes) if Envelope::open(bytes).is_some())
 }
 
+fn changed(request: Request, change: impl FnOnce(&mut Commit)) -> Request {
+    let Request::Commit(mut commit) = request else { panic!("not a commit") };
+    change(&mut commit);
+    Request::Commit(commit)
+}
+
 fn merged(request: Request) -> Request {
-    let Request::Transaction(transaction) = request else { panic!("not a transaction") };
-    Request::Commit(transaction, CommitOptions { is_merged: true, ..CommitOptions::default() })
+    changed(request, |commit| commit.options.is_merged = true)
 }
 
 const TURN: u64 = 7;
 
 fn in_turn(request: Request) -> Request {
-    let Request::Transaction(transaction) = request else { panic!("not a transaction") };
-    Request::Commit(transaction, CommitOptions { turn: Some(TURN), ..CommitOptions::default() })
+    changed(request, |commit| commit.options.turn = Some(TURN))
 }
 
 fn verdict(outcome: Result<Answer, Error>) -> Verdict {
@@ -92,15 +98,15 @@ impl ClientSim {
     }
 
     fn begin(&mut self, request: Request, timeout_ms: u64) -> OpId {
-        self.client.submit_data(self.now, request, self.now + ms(timeout_ms)).unwrap()
+        self.client.submit(self.now, request, self.now + ms(timeout_ms)).unwrap()
     }
 
     fn end(&mut self, op: OpId) -> Result<Answer, Error> {
         let limit = self.now + ms(120_000);
-        while !self.data_done.contains_key(&op) {
-            assert!(self.step(limit) || self.data_done.contains_key(&op), "{op:?} never ends");
+        while !self.done.contains_key(&op) {
+            assert!(self.step(limit) || self.done.contains_key(&op), "{op:?} never ends");
         }
-        self.data_done.remove(&op).unwrap().outcome
+        self.done.remove(&op).unwrap().outcome
     }
 
     pub(super) fn request(&mut self, request: Request, timeout_ms: u64) -> Result<Answer, Error> {
@@ -138,7 +144,7 @@ impl ClientSim {
     /// The groups that received a `Release` of [`TURN`].
     fn released(&self) -> Vec<u32> {
         let is_release =
-            |bytes| matches!(decode_whole(bytes, "turn"), Ok(TurnRequest::Release { turn: TURN, .. }));
+            |bytes| matches!(decode_whole(bytes, "turn"), Ok(KeyRequest::Release { turn: TURN, .. }));
         let seen = self.daemons[0].seen.iter();
         seen.filter_map(|request| match &request.body {
             RequestBody::Command(bytes) if is_release(bytes) => Some(request.group.0),
@@ -200,7 +206,7 @@ fn a_decision_that_a_participant_has_not_confirmed_is_never_acknowledged() {
     sim.on("finish", Act::Ignore);
     let op = sim.begin(increment(&[0, 7]), 500);
     sim.run(100);
-    assert!(sim.keeps_first_decision(2, 6) && sim.data_done.is_empty());
+    assert!(sim.keeps_first_decision(2, 6) && sim.done.is_empty());
     assert_eq!(verdict(sim.end(op)), numbers(1, 2), "the result is known at the deadline");
     assert!(sim.keeps_first_decision(2, 6));
     sim.run(2000);
@@ -213,9 +219,9 @@ fn an_unanswered_execute_is_finished_and_keeps_its_decision_even_after_a_resolve
     sim.on("execute", Act::ServeSilently);
     let Err(Error::Unknown(ticket)) = sim.request(increment(&[0, 7]), 500) else { panic!("must be unknown") };
     assert_eq!(ticket.key, key(7));
-    assert_eq!(verdict(sim.request(Request::Resolve(ticket.clone()), 500)), numbers(1, 2));
+    assert_eq!(verdict(sim.request(Request::Resolve(ticket.clone(), Form::Transaction), 500)), numbers(1, 2));
     let resolved = sim.call(Operation::Resolve(ticket), 500);
-    assert!(matches!(resolved, Ok(crate::Answer::Applied { effect: Effect::Written, .. })));
+    assert!(matches!(resolved, Ok(Answer::Applied { effect: Effect::Written, .. })));
     assert!(sim.keeps_first_decision(2, 6));
     assert_eq!((sim.locks(), sim.stored(0)), (0, Some("1".into())));
 }
@@ -245,7 +251,7 @@ fn locks_stay_while_the_outcome_is_unknown_and_are_freed_by_the_callers_resolve(
         sim.run(10);
         if resolves {
             sim.daemons[0].default_act = Act::Serve;
-            assert_eq!(verdict(sim.request(Request::Resolve(ticket), 10)), numbers(1, 2));
+            assert_eq!(verdict(sim.request(Request::Resolve(ticket, Form::Transaction), 10)), numbers(1, 2));
         }
         sim.run(if resolves { 10 } else { 3000 });
         assert_eq!((sim.calls().contains(&("finish", 1)), sim.client.closing()), (resolves, 0));
@@ -259,7 +265,7 @@ fn all_prepares_are_sent_at_once_unless_they_fetch_values() {
         let map = sim.client.map().unwrap();
         let then = (1..=64).map(|group| Op { key: key_of(map, group, 0), action: action.clone() }).collect();
         sim.on("prepare", Act::Keep);
-        let op = sim.begin(Request::Transaction(Transaction { then, ..Transaction::default() }), 5000);
+        let op = sim.begin(Request::from(Transaction { then, ..Transaction::default() }), 5000);
         sim.run(50);
         assert_eq!(sim.calls().len(), at_once);
         sim.heal();
@@ -327,7 +333,7 @@ fn a_queued_take_is_resent_at_once_and_does_not_change_the_response_time() {
     sim.daemons[0].default_act = Act::Keep;
     let keys = vec![Wanted { key: key(0), needs_value: true }];
     let op = sim.begin(
-        Request::Turn(TurnRequest::Take { turn: 1, hold_ms: 250, keys, selections: Vec::new() }),
+        Request::Keys(KeyRequest::Take { turn: 1, hold: Hold::Millis(250), keys, selections: Vec::new() }),
         5000,
     );
     for attempts in 2..10 {
@@ -550,7 +556,7 @@ fn a_plain_write_can_be_resolved_as_a_transaction() {
         panic!("must be unknown")
     };
     sim.daemons[0].default_act = Act::Serve;
-    let resolved = verdict(sim.request(Request::Resolve(ticket), 1000));
+    let resolved = verdict(sim.request(Request::Resolve(ticket, Form::Transaction), 1000));
     assert!(
         matches!(&resolved, Verdict::Then(results) if matches!(results[..], [OpResult::Done { previous: Some(_) }]))
     );
@@ -581,7 +587,7 @@ fn a_long_poll_waits_without_retries_and_follows_a_new_leader_at_once() {
     sim.cluster().group(1).leader = Some(1);
     sim.stored(0);
     sim.run(20);
-    assert!(sim.data_done[&op].outcome.is_ok());
+    assert!(sim.done[&op].outcome.is_ok());
 }
 
 #[test]
@@ -594,7 +600,7 @@ fn a_transaction_that_starts_over_releases_its_turns() {
     assert!(!has_envelope(sim.daemons[0].seen.last().unwrap()));
     sim.heal();
     assert_eq!(verdict(sim.end(op)), numbers(1, 4));
-    assert_eq!((sim.client.closing(), sim.client.transactions.participating, sim.data_done.len()), (0, 0, 0));
+    assert_eq!((sim.client.closing(), sim.client.transactions.participating, sim.done.len()), (0, 0, 0));
 }
 
 #[test]
@@ -645,6 +651,6 @@ fn give_up_ends_a_transaction_whether_or_not_it_has_restarted() {
         }
         sim.client.give_up(sim.now, op);
         sim.run(10);
-        assert!(sim.data_done[&op].outcome.is_err() && sim.client.transactions.restarted.is_empty());
+        assert!(sim.done[&op].outcome.is_err() && sim.client.transactions.restarted.is_empty());
     }
 }

@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes};
 
 use super::{
-    COMMAND_LIMIT, Command, Effect, KEY_LIMIT, Outcome, Pair, Refusal, Reply, Request, RequestBody,
+    COMMAND_LIMIT, Command, Decline, Effect, KEY_LIMIT, Outcome, Pair, Refusal, Reply, Request, RequestBody,
     RouteHint, VALUE_LIMIT, Versioned, WriteRequest,
 };
 use crate::codec::{Encode, encode_whole, put_varint, varint_len};
@@ -123,4 +123,9 @@ tagged!(Refusal {
     9 => HistoryForked { history: Plain },
     10 => Malformed,
     11 => TooFewReplicas { answer: Amount, needed: Amount },
+    12 => Collection,
+    13 => RestoreEnded,
+    14 => Declined(reason: Plain),
 });
+
+tagged!(Decline { 1 => Watched, 2 => Claimed, 3 => Guard, 4 => Contended, 5 => Predecessors, 6 => Addition });

@@ -16,6 +16,7 @@ use crate::message::format::{
 };
 use crate::message::forward::{RECEIPTS, Receipt};
 use crate::message::limits::{KEY_LIMIT, VALUE_LIMIT};
+use crate::message::patch::Patch;
 use crate::message::{COUNTER_LIMIT, MESSAGE_LIMIT};
 use crate::rope::Rope;
 
@@ -37,7 +38,7 @@ pub enum Kind {
     Command,
     /// A [`Call`], possibly in an [`Envelope`](crate::message::turn::Envelope).
     Call,
-    /// A [`Query`], a [`TurnRequest`](crate::message::turn::TurnRequest), a
+    /// A [`Query`], a [`KeyRequest`](crate::message::fetch::KeyRequest), a
     /// [`TrackRequest`](crate::message::tracking::TrackRequest), a
     /// [`ForwardRequest`](crate::message::forward::ForwardRequest) or a
     /// [`BackupRequest`](crate::message::backup::BackupRequest).
@@ -240,6 +241,10 @@ tagged!(Response {
     15 => TypedPage { at: Plain, entries: PAGE, more: Flag },
     16 => Census(census: Plain),
     17 => TypedChanges { next: Plain, events: PAGE, types: Many::of(MESSAGE_LIMIT / 4, 1, Maybe(Plain)) },
+    18 => Tracker(token: Amount),
+    19 => Progress(is_active: Flag),
+    20 => Held(since: Plain),
+    21 => Ended,
 });
 
 tagged!(Test {
@@ -260,6 +265,7 @@ tagged!(Action {
     5 => Increment(by: Fixed),
     6 => Expire(expiry: Plain),
     7 => Touch(expiry: Plain),
+    8 if Patch::matches => Patch(patch: Boxed),
     8 => Edit(edit: Boxed),
     9 => GetNonEmpty,
     10 => Post { feed: Plain, payload: VALUE },
@@ -269,6 +275,7 @@ tagged!(Change {
     1 => Put { value: VALUE, expiry: Plain },
     2 => Expire(expiry: Plain),
     3 => Delete,
+    4 if Patch::matches => Patch(patch: Boxed),
     4 => Edit(edit: Boxed),
     5 => Touch(expiry: Plain),
 });

@@ -87,6 +87,8 @@ pub enum Action {
     /// Creates or changes a collection. It must be the only write to its key in the transaction, and needs feature
     /// level 4. Yields [`OpResult::Done`].
     Edit(Box<Edit>),
+    /// Changes parts of a string. It must be the only operation on its key. Yields [`OpResult::Done`].
+    Patch(Box<Patch>),
     /// Like [`Self::Get`], but the transaction fails with [`Failure::Empty`] if the key exists with an empty value, as
     /// every collection does.
     GetNonEmpty,
@@ -116,6 +118,8 @@ pub enum Change {
     Delete,
     /// Creates or changes a collection.
     Edit(Box<Edit>),
+    /// Changes parts of a string.
+    Patch(Box<Patch>),
     /// Changes the version and the expiry of a collection.
     Touch(Expiry),
 }
@@ -202,6 +206,7 @@ impl Action {
         match self {
             Self::Put { expiry, .. } | Self::Expire(expiry) | Self::Touch(expiry) => Some(*expiry),
             Self::Edit(edit) => Some(edit.expiry),
+            Self::Patch(patch) => Some(patch.expiry),
             Self::Get
             | Self::GetNonEmpty
             | Self::Inspect
@@ -211,9 +216,18 @@ impl Action {
         }
     }
 
-    /// The number of a collection's rows that the action sets or removes.
+    /// Whether the action changes only a part of its key.
+    pub const fn is_partial(&self) -> bool {
+        matches!(self, Self::Edit(_) | Self::Patch(_))
+    }
+
+    /// The number of a collection's rows that the action sets or removes, or the number of a patch's runs.
     pub fn edited_rows(&self) -> usize {
-        if let Self::Edit(edit) = self { edit.rows.len() } else { 0 }
+        match self {
+            Self::Edit(edit) => edit.rows.len(),
+            Self::Patch(patch) => patch.runs.len(),
+            _ => 0,
+        }
     }
 
     /// Whether the action's result holds the stored value.
@@ -233,7 +247,17 @@ impl Change {
         match self {
             Self::Put { expiry, .. } | Self::Expire(expiry) | Self::Touch(expiry) => Some(*expiry),
             Self::Edit(edit) => Some(edit.expiry),
+            Self::Patch(patch) => Some(patch.expiry),
             Self::Delete => None,
+        }
+    }
+
+    /// See [`Action::edited_rows`].
+    pub fn edited_rows(&self) -> usize {
+        match self {
+            Self::Edit(edit) => edit.rows.len(),
+            Self::Patch(patch) => patch.runs.len(),
+            _ => 0,
         }
     }
 
@@ -242,7 +266,7 @@ impl Change {
         match self {
             Self::Put { .. } | Self::Delete => true,
             Self::Edit(edit) => edit.base != Base::Own,
-            Self::Expire(_) | Self::Touch(_) => false,
+            Self::Patch(_) | Self::Expire(_) | Self::Touch(_) => false,
         }
     }
 
@@ -263,7 +287,7 @@ impl Change {
         };
         match self {
             Self::Put { value, expiry } => Some(written(value.clone(), *expiry)),
-            Self::Edit(edit) if let Some(patch) = Patch::of(edit) => item.map(|item| {
+            Self::Patch(patch) => item.map(|item| {
                 if !patch.fits(item.value.len()) {
                     return item;
                 }
@@ -283,8 +307,8 @@ impl Change {
     /// The net effect of applying `earlier` and then `self`.
     fn after(self, earlier: Self) -> Self {
         match (earlier, self) {
-            // Leaders refuse a transaction that combines an edit with another write to its key.
-            (Self::Edit(_), later) | (_, later @ Self::Edit(_)) => later,
+            // Leaders refuse a transaction that combines an edit or a patch with another write to its key.
+            (Self::Edit(_) | Self::Patch(_), later) | (_, later @ (Self::Edit(_) | Self::Patch(_))) => later,
             (_, Self::Delete) | (Self::Delete, Self::Expire(_) | Self::Touch(_)) => Self::Delete,
             (Self::Delete, Self::Put { value, expiry }) => {
                 Self::Put { value, expiry: expiry.after(Expiry::Never) }
@@ -471,6 +495,7 @@ impl Op {
                 return Err(Failure::Empty);
             }
             Action::Edit(edit) => (done, Some(Change::Edit(edit.clone()))),
+            Action::Patch(patch) => (done, Some(Change::Patch(patch.clone()))),
             Action::Get | Action::GetNonEmpty => (OpResult::Got(item), None),
             Action::Inspect => (OpResult::Got(item.map(|item| Item { value: Bytes::new(), ..item })), None),
             Action::Put { value, expiry } => {

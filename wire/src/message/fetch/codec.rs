@@ -1,24 +1,27 @@
-//! Encodes a [`KeyRequest`] as a [`TurnRequest`], which the client library has released as an exhaustive type. The newer
-//! variants use values that no earlier client sends.
+//! The encoding of a [`KeyRequest`]. Some variants have the bytes of others, with values that those never have.
 
 use bytes::{BufMut, Bytes};
 
 use super::{Hold, KeyRequest, Pinning, Selector};
-use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX, decode_whole};
+use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX};
 use crate::ids::LogIndex;
-use crate::message::rows::{End, Index, Select, Selection};
-use crate::message::turn::TurnRequest;
+use crate::message::data::KEYS_MAX;
+use crate::message::format::{Amount, Blob, Fixed, Flag, Format, Many, Plain, tagged};
+use crate::message::limits::KEY_LIMIT;
+use crate::message::rows::{End, Index, SELECTIONS_MAX, Select, Selection};
 
-/// The `hold_ms` of [`Hold::Renewable`].
+const KEY: Blob = Blob(KEY_LIMIT);
+const KEYS: Many<Plain> = Many::of(KEYS_MAX, 1, Plain);
+const SELECTIONS: Many<Plain> = Many::of(SELECTIONS_MAX, 3, Plain);
+/// The milliseconds of [`Hold::Renewable`].
 const HOLD_RENEWABLE: u32 = u32::MAX - 1;
 /// [`KeyRequest::Progress`] is a `Release` of this turn.
-const PROGRESS_INQUIRY: u64 = u64::MAX;
+const PROGRESS_INQUIRY: [u8; 8] = u64::MAX.to_be_bytes();
 /// A pin is an empty range beyond all rows. `Keep` skips this many from the front, and `AsOf(i)` `i` fewer from the back.
 const PIN_SKIP: u64 = VARINT_MAX;
 /// [`Selector::Look`] is a preview of the key at this position, which no request has.
 const LOOK_KEY: u32 = u32::MAX;
 
-#[doc(hidden)]
 impl From<Selector> for Selection {
     #[inline]
     fn from(selector: Selector) -> Self {
@@ -38,7 +41,6 @@ impl From<Selector> for Selection {
     }
 }
 
-#[doc(hidden)]
 impl From<Selection> for Selector {
     #[inline]
     fn from(selection: Selection) -> Self {
@@ -68,62 +70,76 @@ impl Encode for Selector {
     }
 }
 
-/// Selectors and selections have the same size, so this reuses the allocation.
-fn convert<A, B: From<A>>(list: Vec<A>) -> Vec<B> {
-    list.into_iter().map(B::from).collect()
-}
-
-#[doc(hidden)]
-impl From<KeyRequest> for TurnRequest {
-    fn from(request: KeyRequest) -> Self {
-        match request {
-            KeyRequest::Fetch { is_peek, keys, selections } => {
-                Self::Fetch { is_peek, keys, selections: convert(selections) }
-            }
-            KeyRequest::Take { turn, hold, keys, selections } => {
-                let hold_ms = if let Hold::Millis(millis) = hold { millis } else { HOLD_RENEWABLE };
-                Self::Take { turn, hold_ms, keys, selections: convert(selections) }
-            }
-            KeyRequest::Release { turn, key } => Self::Release { turn, key },
-            KeyRequest::Progress(key) => Self::Release { turn: PROGRESS_INQUIRY, key },
-        }
+impl Decode for Selector {
+    #[inline]
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Selection::decode(reader).map(Self::from)
     }
 }
 
-impl Decode for KeyRequest {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match TurnRequest::decode(reader)? {
-            TurnRequest::Fetch { is_peek, keys, selections } => {
-                Self::Fetch { is_peek, keys, selections: convert(selections) }
-            }
-            TurnRequest::Take { turn, hold_ms, keys, selections } => {
-                let hold = if hold_ms == HOLD_RENEWABLE { Hold::Renewable } else { Hold::Millis(hold_ms) };
-                Self::Take { turn, hold, keys, selections: convert(selections) }
-            }
-            TurnRequest::Release { turn: PROGRESS_INQUIRY, key } => Self::Progress(key),
-            TurnRequest::Release { turn, key } => Self::Release { turn, key },
-        })
+/// The format of a [`Hold`].
+struct Millis;
+
+impl Millis {
+    const fn of(hold: Hold) -> u32 {
+        if let Hold::Millis(millis) = hold { millis } else { HOLD_RENEWABLE }
+    }
+}
+
+impl Format<Hold> for Millis {
+    fn len(&self, hold: &Hold) -> usize {
+        Amount.len(&Self::of(*hold))
+    }
+    fn put<B: BufMut>(&self, hold: &Hold, out: &mut B) {
+        Amount.put(&Self::of(*hold), out);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Hold, DecodeError> {
+        let millis = Amount.get(reader, field)?;
+        Ok(if millis == HOLD_RENEWABLE { Hold::Renewable } else { Hold::Millis(millis) })
+    }
+}
+
+/// The format of the key of a [`KeyRequest::Progress`].
+struct Inquiry;
+
+impl Inquiry {
+    fn matches(bytes: &[u8]) -> bool {
+        bytes.starts_with(&PROGRESS_INQUIRY)
+    }
+}
+
+impl Format<Bytes> for Inquiry {
+    fn len(&self, key: &Bytes) -> usize {
+        PROGRESS_INQUIRY.len() + KEY.len(key)
+    }
+    fn put<B: BufMut>(&self, key: &Bytes, out: &mut B) {
+        out.put_slice(&PROGRESS_INQUIRY);
+        KEY.put(key, out);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Bytes, DecodeError> {
+        reader.take(PROGRESS_INQUIRY.len(), field)?;
+        KEY.get(reader, field)
     }
 }
 
 impl KeyRequest {
     /// Whether the bytes of a command are such a request, judged by their tag.
     pub const fn matches(command: &[u8]) -> bool {
-        TurnRequest::matches(command)
+        matches!(command, [37..=39, ..])
     }
 }
 
-impl TurnRequest {
-    /// Whether the bytes of a command ask for the partition's progress.
-    pub fn is_inquiry(command: &Bytes) -> bool {
-        matches!(decode_whole(command, "turn request"), Ok(KeyRequest::Progress(_)))
-    }
-}
+tagged!(KeyRequest {
+    37 => Fetch { is_peek: Flag, keys: KEYS, selections: SELECTIONS },
+    38 => Take { turn: Fixed, hold: Millis, keys: KEYS, selections: SELECTIONS },
+    39 if Inquiry::matches => Progress(key: Inquiry),
+    39 => Release { turn: Fixed, key: KEY },
+});
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::encode_whole;
+    use crate::codec::{decode_whole, encode_whole};
 
     #[test]
     fn the_newer_variants_have_their_released_bytes() {
@@ -147,10 +163,9 @@ mod tests {
                 "25 00 00 01 03 03 01 02 fffbffffffffffff 00 00",
             ),
         ] {
-            let bytes = encode_whole(&TurnRequest::from(request.clone()));
+            let bytes = encode_whole(&request);
             assert_eq!(format!("{bytes:x}"), golden.replace(' ', ""));
             assert_eq!(decode_whole(&bytes, "request"), Ok(request));
         }
-        assert_eq!(size_of::<Selector>(), size_of::<Selection>());
     }
 }

@@ -557,6 +557,24 @@ fn outcomes_match_golden_bytes() {
 }
 
 #[test]
+fn outcomes_with_reasons_have_their_own_bytes_and_those_of_level_8() {
+    use crate::message::client::Decline;
+    use crate::message::data::Response;
+    let samples = [
+        (Outcome::Refused(Refusal::Collection), "08 0c", "08 08"),
+        (Outcome::Refused(Refusal::RestoreEnded), "08 0d", "08 08"),
+        (Outcome::Refused(Refusal::Declined(Decline::Guard)), "08 0e 03", "08 08"),
+        (Response::Tracker(3).into(), "0a 12 03", "0a 0c 03"),
+        (Response::Progress(true).into(), "0a 13 01", "0a 0c 01"),
+        (Response::Ended.into(), "0a 15", "0a 08"),
+    ];
+    for (outcome, own, older) in samples {
+        check(&[(outcome.without_reasons().unwrap(), older), (outcome, own)]);
+    }
+    check(&[(Outcome::from(Response::Held(LogIndex(9))), "0a 14 09")]);
+}
+
+#[test]
 fn server_messages_match_golden_bytes() {
     let samples = borrowed(servers());
     check(&samples);

@@ -9,7 +9,7 @@ use haystack_wire::message::data::{
     TransactionId, Update, Wanted, stamp,
 };
 use haystack_wire::message::fetch::{Hold, KeyRequest};
-use haystack_wire::message::turn::{CommitOptions, Envelope, HOLD_MAX_MS, TurnRequest};
+use haystack_wire::message::turn::{CommitOptions, Envelope, HOLD_MAX_MS};
 
 use super::splits::{OLD, Three};
 use super::*;
@@ -46,12 +46,12 @@ fn wanted(names: &str) -> Vec<Wanted> {
     keys(names).map(|key| Wanted { key, needs_value: true }).collect()
 }
 
-fn take(turn: u64, names: &str) -> TurnRequest {
-    TurnRequest::Take { turn, hold_ms: HOLD_MS, keys: wanted(names), selections: Vec::new() }
+fn take(turn: u64, names: &str) -> KeyRequest {
+    KeyRequest::Take { turn, hold: Hold::Millis(HOLD_MS), keys: wanted(names), selections: Vec::new() }
 }
 
-fn release(turn: u64) -> TurnRequest {
-    TurnRequest::Release { turn, key: "a".into() }
+fn release(turn: u64) -> KeyRequest {
+    KeyRequest::Release { turn, key: "a".into() }
 }
 
 fn transaction_id(seq: u64) -> TransactionId {
@@ -199,7 +199,7 @@ fn peek_needs_no_read_round_but_take_does() {
     three.copies = true;
     three.pass(Duration::from_secs(3));
     for (message, is_answered) in [
-        (TurnRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() }, true),
+        (KeyRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() }, true),
         (take(1, "a"), false),
     ] {
         let reply_to = ReplyTo { received: three.now, ..ORIGIN };
@@ -221,7 +221,7 @@ fn peek_needs_no_read_round_but_take_does() {
 #[test]
 fn peek_and_take_wait_for_locks_and_for_expiry() {
     for message in
-        [TurnRequest::Fetch { is_peek: true, keys: wanted("ab"), selections: Vec::new() }, take(1, "ab")]
+        [KeyRequest::Fetch { is_peek: true, keys: wanted("ab"), selections: Vec::new() }, take(1, "ab")]
     {
         let mut leader = Leader::new();
         let then =
@@ -296,13 +296,11 @@ fn no_write_is_appended_between_a_turn_and_its_lock() {
 #[test]
 fn a_renewal_extends_a_turn_and_adds_keys_to_it() {
     let mut leader = Leader::new();
-    let renew = |names| {
-        TurnRequest::from(KeyRequest::Take {
-            turn: 1,
-            hold: Hold::Renewable,
-            keys: wanted(names),
-            selections: Vec::new(),
-        })
+    let renew = |names| KeyRequest::Take {
+        turn: 1,
+        hold: Hold::Renewable,
+        keys: wanted(names),
+        selections: Vec::new(),
     };
     leader.send(&renew("a"));
     leader.pass(4000);
@@ -318,7 +316,12 @@ fn a_renewal_extends_a_turn_and_adds_keys_to_it() {
 fn silent_holder_times_out_while_the_partition_clock_is_zero() {
     for (hold_ms, lasts) in [(237, 237), (u32::MAX, HOLD_MAX_MS)] {
         let mut leader = Leader::new();
-        let message = TurnRequest::Take { turn: 1, hold_ms, keys: wanted("a"), selections: Vec::new() };
+        let message = KeyRequest::Take {
+            turn: 1,
+            hold: Hold::Millis(hold_ms),
+            keys: wanted("a"),
+            selections: Vec::new(),
+        };
         leader.send(&message);
         leader.send(&take(2, "a"));
         leader.pass(lasts - 1);
@@ -367,7 +370,7 @@ fn role_change_drops_turns_and_refuses_each_waiter_once() {
 fn turn_requests_for_another_groups_key_are_refused() {
     let refused = Outcome::Refused(Refusal::WrongGroup { slot: slot_of(b"a"), epoch: Epoch(5) });
     for message in [
-        TurnRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() },
+        KeyRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() },
         take(1, "a"),
         release(1),
     ] {

@@ -16,7 +16,7 @@ impl Worker {
         match self.mode.restore {
             Some(restore) if restore.client == client => None,
             None if !client.is_restorer() && !self.mode.awaits_restore => None,
-            _ if client.is_restorer() && self.map.is_some() => Some(Refusal::Forbidden),
+            _ if client.is_restorer() && self.map.is_some() => Some(Refusal::RestoreEnded),
             _ => Some(Refusal::NotReady),
         }
     }

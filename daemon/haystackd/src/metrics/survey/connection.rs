@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use haystack_client_core::data::Request;
 use haystack_client_core::{AdminTarget, Client, Completion, Config, Error, OpId};
 use haystack_socket::{Socket, is_family_unsupported};
 use haystack_wire::Instant;
@@ -55,7 +56,7 @@ impl Connection {
         timeout: Duration,
     ) -> Result<OpId, Error> {
         let now = self.clock.now();
-        self.client.submit_admin(now, target, request, now + timeout)
+        self.client.submit(now, Request::admin(target, request), now + timeout)
     }
 
     pub(super) fn details_of(&self, node: NodeId) -> Option<Details> {

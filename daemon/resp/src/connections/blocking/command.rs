@@ -148,7 +148,7 @@ impl Blocked {
                 self.uncertain = None;
                 Next::Conclude(match answer {
                     Answer::Executed { .. } => None,
-                    Answer::Forwarded(report) if let Some(findings) = report::findings(&report) => {
+                    Answer::Forwarded(report, _) if let Some(findings) = report::findings(&report) => {
                         self.progress.write().findings = findings;
                         None
                     }

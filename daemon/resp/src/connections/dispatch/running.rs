@@ -31,7 +31,7 @@ const TIMEOUT_SHARE: u32 = 3;
 /// `HAYSTACK.RESOLVE`.
 async fn resolve(io: Io, write: UncertainWrite) -> Result<Reply, Failure> {
     Ok(match io.call(Call::Resolve(write)).await? {
-        Answer::Executed { .. } | Answer::Forwarded(_) => Reply::Integer(1),
+        Answer::Executed { .. } | Answer::Forwarded(..) => Reply::Integer(1),
         Answer::NeverApplies => Reply::Integer(0),
         _ => Failure::Uncertain(None).reply(),
     })

@@ -78,9 +78,7 @@ impl Gateway {
     pub(super) fn run_surveys(&mut self, now: Instant) {
         let nodes = self.shared.cluster.surveyed_nodes(&self.shared.backend);
         let patience = self.shared.config.timeout / TIMEOUT_SHARE;
-        while let Some((ids, total)) =
-            self.shared.surveys.poll(now, &mut self.shared.backend.client, &nodes, patience)
-        {
+        while let Some((ids, total)) = self.shared.surveys.poll(&mut self.shared.backend, &nodes, patience) {
             // The callers of a round share its reply, except that only administrators see other users' clients.
             let mut replies = [None, None];
             let have_all_answered = total.as_ref().is_some_and(|it| it.silent == 0);

@@ -6,13 +6,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client_core::data::{Answer, Riders, Substitute};
+use haystack_client_core::data::{self, Answer};
 use haystack_commands::family::Request;
 use haystack_commands::op::Op;
 use haystack_wire::message::addition::Addition;
-use haystack_wire::message::data::{Action, Expiry, OpResult, Transaction, Verdict};
 use haystack_wire::message::rows::Type;
-use haystack_wire::message::turn::CommitOptions;
 
 use super::Executor;
 use super::states::State;
@@ -50,27 +48,20 @@ impl Executor {
     }
 
     pub(super) fn start_addition(&mut self, backend: &mut Backend, unit: Unit, addition: Addition) {
-        let routing = Transaction::single(addition.key.clone(), Action::Expire(Expiry::Keep));
-        let mut riders = Box::<Riders>::default();
-        riders.substitute = Some(Box::new(Substitute::Add(addition)));
         let deadline = Deadline::new(backend.now, unit.deadline, unit.is_pipeline());
-        let options = (CommitOptions::default(), false);
-        let op = backend.commit(Owner::Direct(unit.owner), routing, options, Some(riders), deadline);
-        self.states.set(unit.owner, State::Direct(unit, op));
+        backend.submit(Owner::Direct(unit.owner), data::Request::Add(addition), deadline);
+        self.states.set(unit.owner, State::Direct(unit, None));
     }
 
     pub(super) fn end_addition(&mut self, backend: &mut Backend, unit: Unit, outcome: Outcome) {
         let request = sole_request(&unit).expect("the unit has started as an addition");
         match outcome {
-            Ok(Answer::Executed { verdict: Verdict::Then(results), .. })
-                if let [OpResult::Number(count)] = results[..] =>
-            {
-                let reply = request.reply_to_addition(count);
+            Ok(Answer::Added(count)) => {
+                let reply = request.reply_to_addition(count.cast_signed());
                 self.finish(backend, unit, Ok(Done::Replies(vec![reply])))
             }
             // These outcomes are definite, so running the unit again cannot apply it twice.
-            Ok(Answer::Executed { verdict: Verdict::Failed(_), .. })
-            | Err(Failure::Unmergeable | Failure::Refused(_)) => {
+            Ok(Answer::Unsuited) | Err(Failure::Declined(_) | Failure::Refused(_)) => {
                 let key = &request.keys[0];
                 self.declined_additions.insert(
                     Bytes::copy_from_slice(key),

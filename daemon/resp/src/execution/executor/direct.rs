@@ -5,10 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use haystack_client_core::data::{Answer, Riders};
+use haystack_client_core::data::{Answer, Commit, Request};
+use haystack_commands::op::Op;
 use haystack_instrument::mutated;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::message::data::{Action, Transaction, Verdict};
+use haystack_wire::message::client::Write;
+use haystack_wire::message::data::{Action, Item, OpResult, Transaction, Verdict};
 use haystack_wire::message::turn::CommitOptions;
 
 use super::Executor;
@@ -22,6 +24,22 @@ use crate::execution::unit::Unit;
 const IDLE_REPLY_BYTES_MAX: usize = 8 << 10;
 
 impl Unit {
+    /// The unit as a lone GET or PUT, which is cheaper than the equivalent transaction.
+    #[inline]
+    fn plain_request(&self, backend: &Backend) -> Option<Request> {
+        let mut ops = self.ops();
+        let (Some(Op::Native(native)), None) = (ops.next(), ops.next()) else { return None };
+        // A PUT cannot follow another write, and leaves no verdict that a follower could refer to.
+        if self.order.name.or(self.order.after).is_some() {
+            return None;
+        }
+        if let Some(key) = native.as_get() {
+            return Some(Request::Get { key: key.clone(), stale: false });
+        }
+        let (key, value) = native.as_put().filter(|_| !backend.audience.classes().covers_commands())?;
+        Some(Request::Write(Write::Put { key: key.clone(), value: value.clone() }))
+    }
+
     /// The transaction of a unit that [is direct](Self::is_direct), if it is within the limits.
     #[inline]
     pub(super) fn checked_transaction(&mut self, backend: &mut Backend) -> Result<Transaction, Failure> {
@@ -39,33 +57,36 @@ impl Unit {
     }
 }
 
-/// The options of a direct transaction, which `is_merged` if it has the writes of independent commands.
+/// The commit of a direct transaction, which `is_merged` if it has the writes of independent commands.
 #[inline]
-pub(super) fn direct_options(backend: &Backend, transaction: &Transaction, is_merged: bool) -> CommitOptions {
-    let unclaimed = if backend.redelivers { removed_keys(transaction) } else { Default::default() };
-    CommitOptions { is_merged, unclaimed, ..CommitOptions::default() }
+pub(super) fn direct_commit(backend: &Backend, transaction: Transaction, is_merged: bool) -> Commit {
+    let unclaimed = if backend.redelivers { removed_keys(&transaction) } else { Default::default() };
+    Commit {
+        options: CommitOptions { is_merged, unclaimed, ..CommitOptions::default() },
+        ..transaction.into()
+    }
 }
 
 impl Executor {
     pub(super) fn start_direct(&mut self, backend: &mut Backend, mut unit: Unit) {
+        let owner = Owner::Direct(unit.owner);
+        let deadline = Deadline::new(backend.now, unit.deadline, unit.is_pipeline());
+        if let Some(request) = unit.plain_request(backend) {
+            backend.submit(owner, request, deadline);
+            return self.states.set(unit.owner, State::Direct(unit, None));
+        }
         let transaction = match unit.checked_transaction(backend) {
             Ok(transaction) => transaction,
             Err(failure) => return self.fail(backend, unit, failure),
         };
         let is_merged = unit.is_pipeline() && unit.ops().filter(|op| op.writes()).count() > 1;
-        let options = direct_options(backend, &transaction, is_merged);
-        let deadline = Deadline::new(backend.now, unit.deadline, unit.is_pipeline());
-        let earlier = unit.order.after.filter(|_| !mutated!(backend, EarlyUnitUnchained));
-        let riders = earlier.map(|earlier| {
-            let mut riders = Box::<Riders>::default();
-            riders
+        let mut commit = direct_commit(backend, transaction, is_merged);
+        if let Some(earlier) = unit.order.after.filter(|_| !mutated!(backend, EarlyUnitUnchained)) {
+            commit
                 .after
                 .push(self.direct_predecessor(backend, earlier).expect("routing has found its number"));
-            riders
-        });
-        // A plain PUT leaves no verdict that a follower could refer to, and a commit with riders is never sent as one.
-        let riders = riders.or_else(|| unit.order.name.map(|_| Box::default()));
-        let op = backend.commit(Owner::Direct(unit.owner), transaction, (options, false), riders, deadline);
+        }
+        let op = backend.commit(owner, commit, deadline);
         self.states.set(unit.owner, State::Direct(unit, op));
     }
 
@@ -81,35 +102,51 @@ impl Executor {
         {
             backend.acknowledge(key.clone());
         }
-        if let Ok(Answer::Executed { at, verdict: Verdict::Then(_) | Verdict::Otherwise(_) }) = outcome {
+        if let Ok(
+            Answer::Applied { at, .. }
+            | Answer::Executed { at, verdict: Verdict::Then(_) | Verdict::Otherwise(_) },
+        ) = outcome
+        {
             unit.record_commit(at);
         }
         match outcome {
             // A failed predecessor has the same verdict as a failed condition, and neither has changed anything.
             Ok(Answer::Executed { verdict: Verdict::Otherwise(_) | Verdict::Failed(_), .. })
-            | Err(Failure::Claimed)
+            | Err(Failure::Declined(_))
                 if unit.order.after.is_some() && !mutated!(backend, EarlyUnitMisreadsFailure) =>
             {
                 self.finish(backend, unit, Err(Failure::Skipped))
             }
-            Ok(Answer::Executed { verdict: Verdict::Then(results), .. })
-                if !unit.may_have_read_collection(&results) =>
-            {
-                self.counts.lookups.note_results(&results);
-                let done = unit.replies(true, &results);
-                self.finish(backend, unit, Ok(done))
+            Ok(Answer::Applied { .. }) => self.reply_from(backend, unit, &[]),
+            Ok(Answer::Read { found, .. }) => {
+                self.reply_from(backend, unit, &[OpResult::Got(found.map(Item::from))])
+            }
+            Ok(Answer::Executed { verdict: Verdict::Then(results), .. }) => {
+                self.reply_from(backend, unit, &results)
             }
             Ok(Answer::Executed { verdict: Verdict::Otherwise(results), .. }) => {
                 let done = unit.replies(false, &results);
                 self.finish(backend, unit, Ok(done))
             }
-            // Only a job learns the type of an empty value. A failed increment has discarded the whole transaction, but in
-            // Redis the other commands take effect. One that was too large may fit a job's commit, which has no old values.
-            Ok(Answer::Executed { .. }) | Err(Failure::Claimed) => self.retry(backend, unit.for_job()),
+            // A failed increment has discarded the whole transaction, but in Redis the other commands take effect. One that
+            // was too large may fit a job's commit, which has no old values.
+            Ok(Answer::Executed { .. }) | Err(Failure::Declined(_)) => self.retry(backend, unit.for_job()),
             Ok(_) => self.finish(backend, unit, Err(Failure::Uncertain(None))),
             Err(failure) => self.fail(backend, unit, failure),
         }
         self.resume(backend);
+    }
+
+    /// Ends a unit whose operations have run, and have found this in their keys.
+    #[inline]
+    fn reply_from(&mut self, backend: &mut Backend, unit: Unit, results: &[OpResult]) {
+        // Only a job learns the type of an empty value.
+        if unit.may_have_read_collection(results) {
+            return self.retry(backend, unit.for_job());
+        }
+        self.counts.lookups.note_results(results);
+        let done = unit.replies(true, results);
+        self.finish(backend, unit, Ok(done))
     }
 
     pub(crate) fn handle_reads(&mut self, backend: &mut Backend, request: (u64, usize), outcome: Outcome) {

@@ -89,7 +89,7 @@ impl Executor {
     pub(crate) fn handle_report(&mut self, backend: &mut Backend, owner: ConnectionId, outcome: Outcome) {
         let Some(State::Forwarded(unit, terms)) = self.states.take(owner) else { return };
         let report = match outcome {
-            Ok(Answer::Forwarded(bytes)) => Report::decode(&bytes).ok_or(Failure::Uncertain(None)),
+            Ok(Answer::Forwarded(bytes, _)) => Report::decode(&bytes).ok_or(Failure::Uncertain(None)),
             // The unit runs here, and not at the next leader, in case it is what stopped the last one.
             Ok(Answer::NeverApplies) | Err(Failure::Refused(_)) => {
                 Ok(Report::Declined(Decline::Incompatible))

@@ -62,10 +62,10 @@ fn add_partitions(backend: &Backend, unit: &Unit, partitions: &mut SortedMap<Gro
 
 impl Activity {
     pub(crate) fn handle_answer(&mut self, now: Instant, group: GroupId, outcome: &Outcome) {
-        if let Ok(Answer::Response(Response::Count(count))) = outcome {
+        if let Ok(Answer::Response(Response::Progress(is_active))) = outcome {
             let (answers_until, is_active_until) = self.answers.entry(group).or_default();
             *answers_until = now + ANSWER_TIME;
-            if *count > 0 {
+            if *is_active {
                 *is_active_until = now + ANSWER_TIME;
             }
         }

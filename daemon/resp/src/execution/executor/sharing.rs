@@ -23,7 +23,7 @@ use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use super::Executor;
 use super::batches::Batch;
-use super::direct::direct_options;
+use super::direct::direct_commit;
 use super::states::State;
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Outcome, Owner};
 use crate::execution::unit::{BATCH_UNITS_MAX, Route, Unit};
@@ -150,8 +150,7 @@ impl Executor {
             deadline.attempt = deadline.attempt.min(now + ATTEMPT_TIME + answer_time * ATTEMPT_ANSWERS);
         }
         commit.holds_until = now + (answer_time * HOLD_ANSWERS).min(ATTEMPT_TIME);
-        let options = direct_options(backend, &transaction, true);
-        backend.commit(Owner::Shared(commit.id), transaction, (options, false), None, deadline);
+        backend.commit(Owner::Shared(commit.id), direct_commit(backend, transaction, true), deadline);
         self.sharing.commits.push(commit);
     }
 

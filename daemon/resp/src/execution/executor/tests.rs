@@ -114,7 +114,11 @@ fn a_declined_unit_runs_here_and_an_overdue_one_does_not_queue() {
     let (executor, backend) = &mut start(Limits::SMALL);
     executor.forward(backend, unit("HSET k a 1"), false);
     expect(executor, "Forwarded");
-    executor.handle_report(backend, OWNER, Ok(Answer::Forwarded(Report::Declined(Decline::Other).encode())));
+    executor.handle_report(
+        backend,
+        OWNER,
+        Ok(Answer::Forwarded(Report::Declined(Decline::Other).encode(), None)),
+    );
     expect(executor, "InJob");
     executor.submit(backend, Unit { owner: ConnectionId(2), deadline: NOW, ..unit("HSET k b 1") });
     assert!(matches!(

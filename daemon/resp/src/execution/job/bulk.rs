@@ -1,12 +1,12 @@
 //! What a job does differently in the bulk lane: its turn and its commit (docs/internals/redis.md#the-bulk-lane).
 
-use haystack_client_core::data::{Answer, LargeCommit, Request, ScopedCommit};
+use haystack_client_core::data::{Answer, LargeCommit, Request};
 use haystack_commands::limits::{Limits, Policy};
 use haystack_commands::protocol::Limit;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{Action, Op, Response, Transaction};
-use haystack_wire::message::patch::{PATCHED_BYTES_MAX, Patch};
+use haystack_wire::message::patch::PATCHED_BYTES_MAX;
 use haystack_wire::message::rows::{Found, ROW_BYTES_MAX};
 
 use super::evaluation::Evaluation;
@@ -20,19 +20,20 @@ const ENTRY_BYTES_MAX: usize = 2 << 20;
 
 /// Whether one log entry may carry these writes. The native client checks their total size.
 pub(super) fn fits_entry(ops: &[Op], limits: &Limits) -> bool {
-    let mut rows = 0;
     let mut patched = Vec::new();
     let is_short = |op: &Op| match &op.action {
         Action::Put { value, .. } => value.len() <= VALUE_LIMIT,
+        Action::Patch(patch) => {
+            patched.push(patch.len);
+            patch.runs.iter().all(|(_, bytes)| bytes.len() <= ROW_BYTES_MAX)
+        }
         Action::Edit(edit) => {
-            rows += edit.rows.len() as u64;
-            patched.extend(Patch::of(edit).map(|patch| patch.len));
             edit.rows.iter().flat_map(|row| &row.value).all(|value| value.len() <= ROW_BYTES_MAX)
         }
         _ => true,
     };
     ops.iter().all(is_short)
-        && rows <= limits.edited_rows
+        && ops.iter().map(|op| op.action.edited_rows() as u64).sum::<u64>() <= limits.edited_rows
         && (patched.len() < 2 || patched.iter().sum::<usize>() <= PATCHED_BYTES_MAX)
 }
 
@@ -109,14 +110,13 @@ impl Job {
         });
         let cuts = self.evaluation.view.cuts();
         let is_draining = !cuts.is_empty() || transaction.then.iter().any(|op| self.inputs.is_drained_by(op));
-        let commit = LargeCommit { transaction, cuts, absences: self.absences(), is_draining };
-        let request = match self.turn.id {
-            _ if self.scopes.is_empty() => Request::Large(Box::new(commit)),
-            Some(turn) => {
-                Request::Scoped(Box::new(ScopedCommit { commit, turn, checks: self.scopes.checks(turn) }))
-            }
+        let turn = match self.turn.id {
+            _ if self.scopes.is_empty() => None,
+            Some(turn) => Some((turn, self.scopes.checks(turn))),
             None => return self.take_turn(cx),
         };
+        let commit = LargeCommit { transaction, cuts, absences: self.absences(), is_draining, turn };
+        let request = Request::Large(Box::new(commit));
         cx.backend.submit(Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
         self.phase = Phase::Committing;
         Progress::Waits

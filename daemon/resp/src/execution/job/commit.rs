@@ -8,8 +8,7 @@
 //!
 //! An absent key has no version, so no condition can tell that it was set and deleted again between a read and a commit.
 //! `WATCH` must notice that. A *guard* on a `Prepare` or `Execute` names such keys, and the log position of their read.
-//! Just before the leader appends the call (`daemon/core/src/group/guards.rs`), it refuses the call as `Forbidden` in
-//! these cases:
+//! Just before the leader appends the call (`daemon/core/src/group/guards.rs`), it declines the call in these cases:
 //!
 //! - A key exists, or a record of it that was written since that position has been removed.
 //! - An unapplied entry of another write or transaction may set a key.
@@ -20,11 +19,12 @@
 //! after a collision, or after the leader has loaded a snapshot or checkpoint.
 
 use bytes::Bytes;
-use haystack_client_core::data::{Absences, Answer, Riders};
+use haystack_client_core::data::{Absences, Answer, Commit};
 use haystack_commands::limits::DELIVERED_ENTRIES_WHEN_FULL;
 use haystack_commands::protocol::Limit;
 use haystack_commands::pubsub::{add_post, database_of_mailbox};
 use haystack_instrument::{mutate, mutated};
+use haystack_wire::message::client::Decline;
 use haystack_wire::message::data::{Op, Transaction, Verdict};
 use haystack_wire::message::turn::CommitOptions;
 
@@ -202,24 +202,17 @@ impl Job {
                     .iter()
                     .any(|op| self.inputs.is_drained_by(op) || self.inputs.is_of_groups(op)),
             unclaimed: self.assumed_unclaimed(),
-            ..CommitOptions::default()
+            is_immediate: self.is_gathered && !mutated!(cx.backend, SharedCommitWaits),
         };
         let Some(receipts) = receipts(&mut self.units, cx, &mut transaction) else {
             return Ok(self.abandon());
         };
-        let mut riders = Riders::default();
-        riders.after = after;
-        riders.is_tentative = self.is_gathered && !mutated!(cx.backend, SharedCommitWaits);
-        if !mutated!(cx.backend, WatchUnguarded) {
-            riders.absences = self.absences();
-        }
-        // With a list of receipts, the commit does not wait for other partitions' keys, and the job takes a turn instead.
-        let may_yield = cx.backend.forwards() && riders.absences.is_empty();
-        riders.receipts = (may_yield || !receipts.is_empty()).then_some(receipts);
-        let owner = Owner::Part(Reader::Job(self.id), 0);
+        let absences = if mutated!(cx.backend, WatchUnguarded) { Absences::new() } else { self.absences() };
+        // An optimistic commit does not wait for other partitions' keys, and the job takes a turn instead.
+        let is_optimistic = cx.backend.forwards() && absences.is_empty() || !receipts.is_empty();
         let is_overwrite = self.fallbacks.found_store_full && self.inputs.only_overwrites(&transaction.then);
-        let riders = (riders != Riders::default()).then(|| Box::new(riders));
-        let op = cx.backend.commit(owner, transaction, (options, is_overwrite), riders, self.deadline);
+        let commit = Commit { transaction, options, absences, receipts, after, is_optimistic, is_overwrite };
+        let op = cx.backend.commit(Owner::Part(Reader::Job(self.id), 0), commit, self.deadline);
         self.phase = Phase::Committing;
         self.lead(cx, op.filter(|_| is_chainable));
         Ok(Progress::Waits)
@@ -243,25 +236,19 @@ impl Job {
             *delivered = DELIVERED_ENTRIES_WHEN_FULL.min(*delivered);
             return self.repeat_pass(cx);
         }
+        // A key was busy, or a guard failed. That also happens for a write that turns out to change nothing, so only the
+        // next read may abort `EXEC`.
+        if let Ok(Answer::NeverApplies) | Err(Failure::Declined(Decline::Guard | Decline::Predecessors)) =
+            outcome
+        {
+            self.conflicts += 1;
+            return Ok(self.take_turn(cx));
+        }
         match outcome? {
-            // Leaders refuse a merged commit like a failed guard, which is unlikely during a turn.
-            Answer::NeverApplies
-                if self.turn.is_held()
-                    && self.evaluation.writers.len() > 1
-                    && !self.absences().is_empty() =>
-            {
-                Err(Failure::Unmergeable)
-            }
-            // A key was busy, or a guard failed. That also happens for a write that turns out to change nothing, so only the
-            // next read may abort `EXEC`.
-            Answer::NeverApplies => {
-                self.conflicts += 1;
-                Ok(self.take_turn(cx))
-            }
             Answer::Executed { verdict: Verdict::Failed(_), .. } => {
                 Err(Failure::too_large(&self.inputs.limits))
             }
-            Answer::Executed { verdict: Verdict::Otherwise(fenced), .. } if !fenced.is_empty() => {
+            Answer::Unusable(fenced) => {
                 mutate!(cx.backend, FencedCommitReported => return Ok(Progress::Done));
                 Ok(self.on_fenced(&fenced))
             }

@@ -227,9 +227,12 @@ impl Job {
             _ => None,
         };
         self.unlink(cx, version.filter(|at| *at != UNCOMMITTED));
-        let is_refused =
-            matches!(outcome, Ok(Answer::NeverApplies) | Err(Failure::Refused(_) | Failure::Claimed));
-        let has_failed = is_refused || matches!(outcome, Ok(Answer::Executed { .. })) && version.is_none();
+        let is_refused = matches!(
+            outcome,
+            Ok(Answer::NeverApplies) | Err(Failure::Refused(_) | Failure::Declined(_) | Failure::Unmergeable)
+        );
+        let has_failed = is_refused
+            || matches!(outcome, Ok(Answer::Executed { .. } | Answer::Unusable(_))) && version.is_none();
         match std::mem::take(&mut self.attempt.link.commit) {
             Dependence::Orphaned if has_failed => Some(Ok(self.abandon())),
             // A leader judges a commit by the applied state, which lacked the predecessors' writes.

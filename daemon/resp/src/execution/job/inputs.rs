@@ -212,9 +212,10 @@ impl Inputs {
 
     /// Whether there are edits, and none of them grows the collection that was read.
     pub(super) fn only_overwrites(&self, ops: &[Op]) -> bool {
-        let verdict = |Op { key, action }: &Op| {
-            let Action::Edit(edit) = action else { return None };
-            Some(self.collection(key).is_some_and(|stored| !stored.may_grow_by(edit)))
+        let verdict = |Op { key, action }: &Op| match action {
+            Action::Edit(edit) => Some(self.collection(key).is_some_and(|stored| !stored.may_grow_by(edit))),
+            Action::Patch(_) => Some(false),
+            _ => None,
         };
         ops.iter().filter_map(verdict).reduce(|a, b| a && b).unwrap_or(false)
     }

@@ -41,8 +41,8 @@ impl Job {
 
     pub(super) fn post_separately(&self, cx: &mut Context<'_>, transaction: &mut Transaction) {
         if let Some(Op { key, action }) = transaction.then.pop() {
-            let request = Request::Transaction(Transaction::single(key, action));
-            let _ = cx.backend.client.submit_data(cx.now, request, self.deadline.attempt);
+            let request = Request::from(Transaction::single(key, action));
+            let _ = cx.backend.client.submit(cx.now, request, self.deadline.attempt);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use haystack_commands::pubsub::{Publication, posting_database};
 use haystack_instrument::mutate;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::message::data::{Action, Op, OpResult, Transaction};
+use haystack_wire::message::data::{Action, Op, Transaction};
 use haystack_wire::message::forward::Receipt;
 
 use super::{Context, Job, Progress};
@@ -103,9 +103,9 @@ impl Job {
     }
 
     /// Ends a job whose commit has failed because the receipts with these indexes were fenced.
-    pub(super) fn on_fenced(&mut self, indexes: &[OpResult]) -> Progress {
+    pub(super) fn on_fenced(&mut self, indexes: &[usize]) -> Progress {
         for (index, remote) in (0..).zip(reported(&mut self.units)) {
-            remote.decline = indexes.contains(&OpResult::Number(index)).then_some(Decline::Other);
+            remote.decline = indexes.contains(&index).then_some(Decline::Other);
         }
         self.abandon()
     }

@@ -178,8 +178,8 @@ fn plan(map: &PartitionMap, turn: u64, scopes: &[Scope], keys: Vec<Bytes>) -> Ve
 /// The log position in an answer. `None` if the turn has ended, or the partition has split.
 fn position(outcome: Outcome) -> Result<Option<LogIndex>, Failure> {
     match outcome {
-        Ok(Answer::Response(Response::Observed { at, .. })) => Ok(Some(at)),
-        Ok(Answer::Response(Response::HistoryLost)) | Err(Failure::Split) => Ok(None),
+        Ok(Answer::Response(Response::Held(at))) => Ok(Some(at)),
+        Ok(Answer::Response(Response::Ended)) | Err(Failure::Split) => Ok(None),
         Ok(_) => Err(Failure::unexpected()),
         Err(failure) => Err(failure),
     }
@@ -208,7 +208,7 @@ async fn take(
     // A job that cannot succeed, because a later partition is down, must not stop the writers of the earlier ones.
     let probe = |request: &ScopeRequest| {
         let keys = vec![Wanted { key: key_in(request.slots), needs_value: false }];
-        Request::from(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() })
+        Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() })
     };
     if !ask_all(&io, requests.iter().skip(1).map(probe).collect()).await? {
         return Ok(false);

@@ -69,7 +69,7 @@ impl Turn {
             let keys = vec![Wanted { key, needs_value: false }];
             let take =
                 KeyRequest::Take { turn, hold: Hold::Renewable, keys, selections: vec![Selector::Look] };
-            let _ = cx.backend.client.submit_data(cx.now, Request::from(take), self.renew_at);
+            let _ = cx.backend.client.submit(cx.now, Request::Keys(take), self.renew_at);
         }
     }
 }

@@ -246,7 +246,7 @@ impl Roster {
         self.in_flight = Some(topics);
         self.sent_at = now;
         let post = Action::Post { feed: Feed::Roster, payload: [self.own.encode(), body].concat().into() };
-        let request = Request::Transaction(Transaction::single(mailbox(Database::default()).clone(), post));
+        let request = Request::from(Transaction::single(mailbox(Database::default()).clone(), post));
         backend.submit(Owner::PubSub(PubSubRequest::Announcement), request, now + TIMEOUT);
     }
 

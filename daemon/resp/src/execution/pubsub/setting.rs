@@ -42,7 +42,7 @@ impl Setting {
         if self.due.take_if(|due| *due <= backend.now).is_some() {
             // A peek involves only the leader, so it does not keep an idle partition's replicas busy.
             let keys = vec![Wanted { key: SETTING_KEY, needs_value: true }];
-            let request = Request::from(KeyRequest::Fetch { is_peek: true, keys, selections: Vec::new() });
+            let request = Request::Keys(KeyRequest::Fetch { is_peek: true, keys, selections: Vec::new() });
             let changes = backend.audience.local().read().setting_changes;
             backend.submit(
                 Owner::PubSub(PubSubRequest::Setting(changes)),

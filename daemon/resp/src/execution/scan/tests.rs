@@ -214,8 +214,8 @@ fn walk_in_pages(walk: Walk, keys: &mut BTreeSet<Bytes>) -> (Walk, usize) {
             Request::Query(Query::List { prefix, after, .. }) => {
                 page(keys.iter().filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 2)
             }
-            Request::Transaction(deletes) => {
-                keys.retain(|key| deletes.then.iter().all(|op| op.key != key));
+            Request::Commit(deletes) => {
+                keys.retain(|key| deletes.transaction.then.iter().all(|op| op.key != key));
                 Ok(Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(Vec::new()) })
             }
             _ => Err(Failure::level_too_low()),

@@ -260,7 +260,7 @@ impl Followers {
         let generation = request.addition.and_then(|number| follower.additions.remove(&number));
         follower.is_polling &= request.addition.is_some();
         match outcome {
-            Ok(Answer::Response(Response::Count(token))) => {
+            Ok(Answer::Response(Response::Tracker(token))) => {
                 follower.token = Some(token);
                 if let Some(generation) = generation.filter(|new| *new > follower.generation) {
                     let before = std::mem::replace(&mut follower.generation, generation);

@@ -66,7 +66,7 @@ fn die_after(cluster: &Cluster, keys: &[String], datagrams: u64) -> bool {
     let mut client = Client::new(config, now(), Rng::from_u64(datagrams)).unwrap();
     let then = keys.iter().map(|key| data::Op { key: key.clone().into(), action: Action::Increment(1) });
     let transaction = Transaction { then: then.collect(), ..Transaction::default() };
-    client.submit_data(now(), Request::Transaction(transaction), now() + PATIENCE).unwrap();
+    client.submit(now(), Request::from(transaction), now() + PATIENCE).unwrap();
     let mut inbound = vec![0; 65_536];
     let mut outbound = Vec::new();
     let mut sent = 0;
@@ -78,7 +78,7 @@ fn die_after(cluster: &Cluster, keys: &[String], datagrams: u64) -> bool {
                 return false;
             }
         }
-        if let Some(completion) = client.poll_data_completion() {
+        if let Some(completion) = client.poll_completion() {
             return completion.outcome.map(|_| true).unwrap();
         }
         if let Ok((len, from)) = socket.recv_from(&mut inbound) {

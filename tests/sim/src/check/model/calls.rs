@@ -11,7 +11,6 @@ use haystack_wire::message::data::{
     TransactionId, Update, Verdict,
 };
 use haystack_wire::message::forward::{Number, Receipt, reply_in, wrap_reply};
-use haystack_wire::message::patch::Patch;
 use haystack_wire::slot::slot_of;
 
 use super::transaction::evaluate;
@@ -226,14 +225,14 @@ impl Model {
                 self.record(index, key, EventKind::Put(value.clone()));
                 *expiry
             }
-            Change::Edit(edit) if let Some(patch) = Patch::of(edit) => {
+            Change::Patch(patch) => {
                 let Some(old) = self.get(key, index + 1).filter(|old| !old.value.is_empty()) else { return };
                 if old.value.len() + patch.growth < patch.len {
                     return;
                 }
                 let mut value = old.value.to_vec();
                 value.resize(value.len().max(patch.len), 0);
-                for (offset, bytes) in patch.runs {
+                for (offset, bytes) in patch.runs.iter().cloned() {
                     value.splice(offset..offset + bytes.len(), bytes);
                 }
                 self.record(index, key, EventKind::Put(value.into()));

@@ -10,7 +10,6 @@ use haystack_wire::layout::companion;
 use haystack_wire::layout::part::{Part, copied_subkey};
 use haystack_wire::message::data::Change;
 use haystack_wire::message::large::Cut;
-use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::{Base, Edit, Index, Row, RowState, Type};
 use haystack_wire::slot::slot_of;
 
@@ -77,7 +76,6 @@ pub(crate) fn take_edited(
     for (key, change) in changes {
         let (key, Change::Edit(edit)): (&Bytes, _) = (key.borrow(), change) else { continue };
         let base = match &edit.base {
-            _ if Patch::is(edit) => continue,
             Base::Empty => None,
             Base::Own => collections.remove(key),
             Base::Moved(source) => collections.remove(source),

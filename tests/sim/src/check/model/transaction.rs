@@ -6,7 +6,6 @@ use bytes::Bytes;
 use haystack_wire::message::data::{
     Action, Change, Condition, Expiry, Failure, Item, Op, OpResult, Test, Transaction, UNCOMMITTED, Verdict,
 };
-use haystack_wire::message::rows::Edit;
 
 /// The working copy of one key.
 struct Draft {
@@ -16,7 +15,7 @@ struct Draft {
     is_changed: bool,
     /// Whether the key still holds its stored collection.
     is_collection: bool,
-    edit: Option<Box<Edit>>,
+    edit: Option<Change>,
 }
 
 impl Draft {
@@ -61,9 +60,11 @@ impl Draft {
                 self.put(value.clone(), *expiry);
             }
             (Action::Edit(edit), _) => {
-                self.edit = Some(edit.clone());
+                self.edit = Some(Change::Edit(edit.clone()));
                 self.put(Bytes::new(), edit.expiry);
             }
+            // No other operation has the key of a patch.
+            (Action::Patch(patch), _) => self.edit = Some(Change::Patch(patch.clone())),
             (Action::Post { .. }, _) => {}
             (Action::Expire(expiry), _) => self.expire(*expiry),
             (Action::Touch(expiry), Some(item)) => self.put(item.value, *expiry),
@@ -82,8 +83,8 @@ impl Draft {
     }
 
     fn into_change(self) -> Option<Change> {
-        if let Some(edit) = self.edit {
-            return Some(Change::Edit(edit));
+        if self.edit.is_some() {
+            return self.edit;
         }
         self.is_changed.then_some(match self.item {
             None => Change::Delete,

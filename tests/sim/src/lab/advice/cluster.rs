@@ -1,5 +1,6 @@
 //! Feature levels, restores, backups, and `status` itself.
 
+use haystack_client::core::data::Request;
 use haystack_client::core::{AdminTarget, Answer};
 use haystack_core::mutation::Mutations;
 use haystack_core::node::Unready;
@@ -69,9 +70,7 @@ fn a_low_feature_level_keeps_redis_clients_out_until_it_is_raised() {
             operator.sim.pass(5 * SECONDS).unwrap();
             assert_eq!(readiness(&operator), Err(Unready::LevelTooLow(first)));
             let raise = Maintenance::RaiseLevel { level: Level::LATEST.number() };
-            let is_done = administer(&mut operator.sim, |core, now, due| {
-                core.submit_maintenance(now, AdminTarget::Any, raise, due)
-            });
+            let is_done = administer(&mut operator.sim, AdminTarget::Any, raise);
             assert!(is_done.unwrap());
         }
         operator.sees_health();
@@ -130,7 +129,7 @@ fn a_status_that_came_among_too_many_is_complete_when_it_is_repeated() {
         sim.world.hosts[admin]
             .client_mut()
             .unwrap()
-            .submit_admin(now, target, AdminRequest::Status, due)
+            .submit(now, Request::admin(target, AdminRequest::Status), due)
             .unwrap();
     }
     sim.world.schedule_turn(admin);

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use haystack_client::core::data::{Control, Request};
 use haystack_client::core::{AdminTarget, Answer};
 use haystack_core::mutation::Mutations;
 use haystack_core::node::Node;
@@ -95,9 +96,8 @@ fn restore_files(sim: &mut Cluster, at: usize, image: &Disk) {
 fn recover(sim: &mut Cluster, group: GroupId, hosts: &[usize], fallback: usize) {
     let has_replica = |at: &usize| loop {
         let target = AdminTarget::Address(sim.world.hosts[*at].home);
-        let answer = ask(sim, sim.world.administrators().start, |core, now, due| {
-            core.submit_read_quarantine(now, target, due)
-        });
+        let answer =
+            ask(sim, sim.world.administrators().start, Request::Admin(target, Control::ReadQuarantine));
         let Ok(Answer::Admin(reply)) = answer.unwrap().outcome else { panic!("no answer") };
         match *reply {
             AdminReply::Status(status) => break status.groups.iter().any(|found| found.group == group),

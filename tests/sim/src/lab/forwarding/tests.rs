@@ -18,7 +18,7 @@ fn slow_command_is_not_fenced_and_does_not_disturb_the_client_or_lose_its_sessio
     script.sim.pass(9 * SECONDS)?;
     assert_eq!(script.poll_forwarded(), None);
     script.answer(&taken, Some(REPLY));
-    script.expect(taken.op, &Answer::Forwarded(REPLY))?;
+    script.expect(taken.op, &Answer::Forwarded(REPLY, None))?;
     assert_eq!(observe(script.client(ORIGIN).0), before);
     Ok(())
 }
@@ -46,7 +46,7 @@ fn command_that_was_held_for_seconds_fails_over_as_quickly_as_a_write() -> Check
     let taken = script.forward(HIGH)?;
     script.sim.pass(8 * SECONDS)?;
     script.sim.cut_power(&[taken.host]);
-    script.execute(EXECUTOR, Request::Transaction(increment(LOW)))?;
+    script.execute(EXECUTOR, Request::from(increment(LOW)))?;
     let written = script.sim.world.now();
     script.expect(taken.op, &Answer::NeverApplies)?;
     assert!(script.sim.world.now() - written <= 200 * MILLIS);
@@ -62,7 +62,7 @@ fn stopped_executor_gets_no_commands_but_can_still_answer() -> Check {
     script.expect(op, &Answer::NeverApplies)?;
     script.sim.pass(SECONDS)?;
     script.answer(&taken, Some(REPLY));
-    script.expect(taken.op, &Answer::Forwarded(REPLY))
+    script.expect(taken.op, &Answer::Forwarded(REPLY, None))
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn receipts_survive_a_split_and_a_blackout_and_commit_across_partitions() -> Che
     }
     script.sim.black_out();
     restore_power(&mut script.sim)?;
-    tickets.into_iter().try_for_each(|ticket| script.resolve(ticket, &Answer::Forwarded(REPLY)))?;
+    tickets.into_iter().try_for_each(|ticket| script.resolve(ticket, &Answer::Forwarded(REPLY, None)))?;
     script.finish(LOW, 2)
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_client::core::data::Request;
 use haystack_client::core::{AdminTarget, Answer, Operation};
 use haystack_core::mutation::Mutations;
 use haystack_resp::Reply;
@@ -122,7 +123,7 @@ fn order_split(sim: &mut Cluster) -> Check {
     let request = AdminRequest::Order { order: Order::Split { group: GroupId(1) }, dry: false };
     let client = sim.world.hosts[at].client_mut().expect("the administrator runs");
     let due = now + Duration::from_secs(5);
-    let sent = client.submit_admin(now, AdminTarget::Any, request, due);
+    let sent = client.submit(now, Request::admin(AdminTarget::Any, request), due);
     ensure!(sent.is_ok(), Live, "the split cannot be ordered: {sent:?}");
     sim.world.schedule_turn(at);
     Ok(())
@@ -162,9 +163,9 @@ fn use_native_client(sim: &mut Cluster) -> Check {
     for key in (0..KEYS).map(|number| Bytes::from(format!("native{number}"))) {
         let value = Bytes::from(sim.world.now().to_string());
         let put = Operation::put(key.clone(), value.clone());
-        let written = ask(sim, client, |core, now, due| core.submit(now, put, due))?.outcome;
+        let written = ask(sim, client, put)?.outcome;
         ensure!(written.is_ok(), Progress, "a write of {key:?} ended in {written:?}");
-        let read = ask(sim, client, |core, now, due| core.submit(now, Operation::get(key), due))?.outcome;
+        let read = ask(sim, client, Operation::get(key))?.outcome;
         let is_found = matches!(&read, Ok(Answer::Read { found: Some(found), .. }) if found.value == value);
         ensure!(is_found, Progress, "a read after the write of {value:?} ended in {read:?}");
     }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
+use haystack_client::core::data::{Answer, Control, Request};
 use haystack_client::{AdminTarget, Connection, Error, GroupId, NodeId, NodeStatus, Refusal};
 use haystack_status::View;
 use haystack_wire::message::inspection::{Activity, Findings, KeySize, Question, RANKING_MAX};
@@ -70,13 +71,17 @@ pub(super) fn gather(connection: &mut Connection, view: &View) -> Result<Gathere
     loop {
         for (node, interview) in ready.drain(..) {
             if let Some(question) = interview.questions.front().cloned() {
-                in_flight
-                    .insert(connection.submit_inspection(interview.via, node, question)?, (node, interview));
+                let request = Request::Admin(interview.via, Control::Inspect(node, Box::new(question)));
+                in_flight.insert(connection.submit_request(request)?, (node, interview));
             }
         }
-        let Some((op, outcome)) = connection.inspection()? else { break };
-        if let Some((node, mut interview)) = in_flight.remove(&op) {
-            gathered.take(&mut interview, outcome)?;
+        if in_flight.is_empty() {
+            break;
+        }
+        if let Some(done) = connection.completion(connection.timeout())?
+            && let Some((node, mut interview)) = in_flight.remove(&done.op)
+        {
+            gathered.take(&mut interview, done.outcome.and_then(Answer::into_findings))?;
             ready.push((node, interview));
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_client::Connection;
+use haystack_client::core::data::{self, Answer, Request};
 use haystack_password::Credential;
 use haystack_status::View;
 use haystack_wire::message::inspection::{Control, Findings, Question};
@@ -31,20 +32,23 @@ impl Logins {
         let mut logins = Self::default();
         let mut pending = BTreeMap::new();
         for row in view.members().filter(|row| !view.is_superseded(row)) {
-            let submit =
-                |node| connection.submit_inspection(view.admin_target(), node, question.clone()).ok();
+            let submit = |node| {
+                let inspect = data::Control::Inspect(node, Box::new(question.clone()));
+                connection.submit_request(Request::Admin(view.admin_target(), inspect)).ok()
+            };
             match row.node.filter(|_| row.reported).and_then(submit) {
                 Some(op) => drop(pending.insert(op, row.name.clone())),
                 None => logins.uncounted.push(row.name.clone()),
             }
         }
-        while let Ok(Some((op, outcome))) = connection.inspection() {
-            match outcome {
+        // Each question ends by its own timeout, which is shorter than this wait.
+        while let Ok(Some(done)) = connection.completion(2 * TIMEOUT) {
+            match done.outcome.and_then(Answer::into_findings) {
                 Ok(Findings::Share(share)) => logins.add(&String::from_utf8_lossy(&share.lines)),
                 Ok(Findings::Absent) => {}
                 _ => continue,
             }
-            pending.remove(&op);
+            pending.remove(&done.op);
         }
         connection.set_timeout(timeout);
         logins.uncounted.extend(pending.into_values());

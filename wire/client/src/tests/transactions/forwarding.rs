@@ -12,14 +12,12 @@ fn forward(len: usize) -> Request {
 }
 
 fn commit_for(request: Request, count: usize, len: usize) -> Request {
-    let Request::Transaction(transaction) = request else { panic!("not a transaction") };
     let session = SessionId { group: GroupId(1), index: LogIndex(1) };
     let number = Number { session, seq: 1, ack_below: 1, slot: Slot(0) };
-    Request::CommitFor(
-        transaction,
-        CommitOptions::default(),
-        vec![Receipt { number, reply: vec![0; len].into() }; count],
-    )
+    changed(request, |commit| {
+        commit.receipts = vec![Receipt { number, reply: vec![0; len].into() }; count];
+        commit.is_optimistic = true;
+    })
 }
 
 #[test]
@@ -62,7 +60,7 @@ fn only_a_successful_commit_for_is_reported_before_its_keys_are_unlocked() {
         sim.on("finish", Act::Ignore);
         let op = sim.begin(request, 5000);
         sim.run(300);
-        assert!(sim.data_done.is_empty());
+        assert!(sim.done.is_empty());
         assert_eq!([sim.client.poll_decided(), sim.client.poll_decided()], [is_reported.then_some(op), None]);
         sim.heal();
         verdict(sim.end(op));
@@ -73,7 +71,7 @@ fn only_a_successful_commit_for_is_reported_before_its_keys_are_unlocked() {
 fn receipts_are_never_dropped_from_a_transaction_that_writes_nothing() {
     let mut sim = ClientSim::ready(1);
     let empty = sim.request(commit_for(increment(&[]), 1, 1), 1000);
-    assert_eq!(verdict(empty), Verdict::Otherwise(vec![OpResult::Number(0)]));
+    assert_eq!(empty, Ok(Answer::Unusable(vec![0])));
     sim.daemons[0].script = [Act::Serve, Act::Refuse(Refusal::Malformed)].into();
     sim.request(commit_for(on_each(&[0], &Action::Get), 1, 1), 1000).unwrap_err();
     assert!(matches!(call_of(&sim.daemons[0].seen[1]), Some(Call::ExecuteFor { .. })));
@@ -86,9 +84,6 @@ fn oversized_payloads_and_receipts_are_not_sent() {
     for request in
         [forward(PAYLOAD_BYTES_MAX + 1), commit(RECEIPTS_MAX + 1, 0), commit(2, RECEIPT_BYTES_MAX / 2 + 1)]
     {
-        assert!(matches!(
-            sim.client.submit_data(sim.now, request, sim.now + ms(1000)),
-            Err(Error::Invalid(_))
-        ));
+        assert!(matches!(sim.client.submit(sim.now, request, sim.now + ms(1000)), Err(Error::Invalid(_))));
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::message::data::{Call, Kind, Query, TransactionId, Wanted};
+use crate::message::fetch::{Hold, KeyRequest};
 use crate::message::turn::*;
 
 #[test]
@@ -9,19 +10,19 @@ fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
     let keys = vec![Wanted { key: text("k"), needs_value: true }];
     let samples = [
         (
-            TurnRequest::Fetch { is_peek: true, keys: keys.clone(), selections: Vec::new() },
+            KeyRequest::Fetch { is_peek: true, keys: keys.clone(), selections: Vec::new() },
             "25 01 01 01 'k' 01 00",
         ),
         (
-            TurnRequest::Take { turn: NONCE, hold_ms: 1000, keys, selections: Vec::new() },
+            KeyRequest::Take { turn: NONCE, hold: Hold::Millis(1000), keys, selections: Vec::new() },
             "26 0102030405060708 43e8 01 01 'k' 01 00",
         ),
-        (TurnRequest::Release { turn: NONCE, key: text("k") }, "27 0102030405060708 01 'k'"),
+        (KeyRequest::Release { turn: NONCE, key: text("k") }, "27 0102030405060708 01 'k'"),
     ];
     check(&samples);
     for (request, _) in samples {
         let bytes = encode_whole(&request);
-        assert!(TurnRequest::matches(&bytes));
+        assert!(KeyRequest::matches(&bytes));
         assert_eq!((Kind::of(&bytes), read::<Query>(&bytes).ok()), (Kind::Query, None));
     }
 }

@@ -28,10 +28,10 @@ fn with_large_list() -> Leader {
 
 fn peek(name: &str, count: u64) -> Bytes {
     let select = Select::Range { index: Index::Order, from: End::Front, skip: 0, count };
-    encode_whole(&TurnRequest::Fetch {
+    encode_whole(&KeyRequest::Fetch {
         is_peek: true,
         keys: wanted(name),
-        selections: vec![Selection { key: 0, select, ahead: 0 }],
+        selections: vec![Selection { key: 0, select, ahead: 0 }.into()],
     })
 }
 
@@ -54,14 +54,14 @@ fn listings_with_values_are_refused_at_a_collection() {
     let mut leader = with_large_list();
     let slots = leader.store().slots();
     for (prefix, values, refusal) in
-        [("", true, Some(Refusal::Forbidden)), ("", false, None), ("b", true, None)]
+        [("", true, Some(Refusal::Collection)), ("", false, None), ("b", true, None)]
     {
         let id = leader.send(&Query::List { slots, prefix: prefix.into(), after: None, limit: 100, values });
         assert_eq!(leader.refusal(id), refusal);
     }
     assert_eq!(
         leader.alone.ask(RequestBody::Scan { slots, after: None, limit: 100 }),
-        Outcome::Refused(Refusal::Forbidden)
+        Outcome::Refused(Refusal::Collection)
     );
 }
 

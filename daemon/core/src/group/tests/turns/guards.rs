@@ -1,5 +1,6 @@
 //! A guarded call takes effect only if its key has been absent ever since the client's read.
 
+use haystack_wire::message::client::Decline;
 use haystack_wire::message::turn::Guard;
 
 use super::*;
@@ -26,7 +27,7 @@ fn pulses(leader: &Leader, key: &'static str) -> [Vec<Bytes>; 3] {
 
 #[test]
 fn a_guard_fails_for_applied_and_unapplied_writes_of_its_own_key_only() {
-    for (key, expected) in [("a", Some(Refusal::Forbidden)), ("b", None)] {
+    for (key, expected) in [("a", Some(Refusal::Declined(Decline::Guard))), ("b", None)] {
         for pulse in pulses(&Leader::new(), key) {
             for (call, is_applied) in [(0, false), (0, true), (1, false), (1, true)] {
                 let mut leader = Leader::new();
@@ -59,7 +60,9 @@ fn a_repeated_guarded_call_does_not_conflict_with_itself() {
 #[test]
 fn a_call_keeps_its_guard_when_it_meets_a_lock() {
     for call in guarded(&Leader::new()) {
-        for (is_applied, expected) in [(true, Refusal::Forbidden), (false, Refusal::Overloaded)] {
+        for (is_applied, expected) in
+            [(true, Refusal::Declined(Decline::Guard)), (false, Refusal::Overloaded)]
+        {
             let mut leader = Leader::new();
             let id = transaction_id(1);
             leader.inherit(&prepare(1, "a"));

@@ -1,5 +1,7 @@
 //! Envelopes, their options, and access rights.
 
+use haystack_wire::message::client::Decline;
+
 use super::*;
 
 const MERGED: CommitOptions = CommitOptions { is_merged: true, ..PLAIN };
@@ -15,7 +17,7 @@ fn merged_write_of_a_watched_key_is_refused_even_before_the_subscription_is_appl
         let mut leader = Leader::new();
         leader.submit(encode_whole(&watch(pattern)));
         for call in [leader.increment(1, "ab"), leader.increment(1, "ab"), prepare(1, "ab")] {
-            assert_eq!(leader.commit(MERGED, &call), Some(Refusal::Forbidden));
+            assert_eq!(leader.commit(MERGED, &call), Some(Refusal::Declined(Decline::Watched)));
         }
         let reads_watched_key = Transaction {
             conditions: vec![Condition { key: "a".into(), test: Test::Absent }],
@@ -55,13 +57,16 @@ fn options_hold_whether_a_call_meets_a_lock_at_admission_or_when_applied() {
         leader.send(&watch(Pattern::Key("a".into())));
         assert!(leader.waits(merged));
         leader.send(&finish(1, "a"));
-        assert_eq!((leader.refusal(merged), leader.store().locks().count()), (Some(Refusal::Forbidden), 0));
+        assert_eq!(
+            (leader.refusal(merged), leader.store().locks().count()),
+            (Some(Refusal::Declined(Decline::Watched)), 0)
+        );
     }
 }
 
 #[test]
 fn immediate_execute_is_refused_for_good_if_it_would_wait_or_find_a_version_changed() {
-    for (key, expected) in [("a", Some(Refusal::Forbidden)), ("b", None)] {
+    for (key, expected) in [("a", Some(Refusal::Declined(Decline::Contended))), ("b", None)] {
         let others = |leader: &Leader| {
             let write = encode_whole(&leader.put(1, key));
             let [lock, turn] = [encode_whole(&prepare(1, key)), encode_whole(&take(1, key))];
@@ -146,7 +151,7 @@ fn envelope_around_anything_but_prepare_or_execute_is_malformed() {
 fn turn_requests_and_wrapped_calls_need_the_rights_of_what_they_do() {
     let cases = [
         (
-            encode_whole(&TurnRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() }),
+            encode_whole(&KeyRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() }),
             [true, false, true],
         ),
         (encode_whole(&take(1, "a")), [false, false, true]),

@@ -29,9 +29,9 @@ impl Leader {
     /// The position in the answer to a request about scopes, unless the turn has ended.
     fn position(&self, id: u64) -> Option<LogIndex> {
         match &self.outcomes[&id] {
-            Outcome::Response(response) if let Response::Observed { at, .. } = **response => Some(at),
+            Outcome::Response(response) if let Response::Held(at) = **response => Some(at),
             outcome => {
-                assert_eq!(*outcome, Response::HistoryLost.into());
+                assert_eq!(*outcome, Response::Ended.into());
                 None
             }
         }

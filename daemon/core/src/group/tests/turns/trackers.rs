@@ -18,7 +18,7 @@ impl Leader {
 
     fn open_tracker(&mut self, nonce: u64) -> u64 {
         let id = self.track(Step::Open { nonce });
-        let Some(&Response::Count(token)) = self.response(id) else { panic!("no tracker") };
+        let Some(&Response::Tracker(token)) = self.response(id) else { panic!("no tracker") };
         token
     }
 
@@ -92,7 +92,7 @@ fn an_idle_tracker_ends_with_its_journal_and_a_repeated_open_does_not_revive_it(
     assert!(leader.store().rows().journal.is_none());
     assert_ne!(leader.open_tracker(1), token);
     let poll = leader.poll_tracker(token, 0);
-    assert_eq!(leader.response(poll), Some(&Response::HistoryLost));
+    assert_eq!(leader.response(poll), Some(&Response::Ended));
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn the_largest_tracker_is_dropped_when_memory_is_short() {
     let mut batches = 0;
     loop {
         let id = leader.add_absent(large, std::iter::repeat_n(long.into(), BATCH_KEYS_MAX));
-        if leader.response(id) == Some(&Response::HistoryLost) {
+        if leader.response(id) == Some(&Response::Ended) {
             break;
         }
         batches += 1;

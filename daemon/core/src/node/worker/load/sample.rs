@@ -81,8 +81,8 @@ mod tests {
     use haystack_wire::codec::encode_whole;
     use haystack_wire::ids::{GroupId, LogIndex, SessionId};
     use haystack_wire::message::data::{Action, Transaction};
+    use haystack_wire::message::fetch::KeyRequest;
     use haystack_wire::message::turn::CommitOptions;
-    use haystack_wire::message::turn::TurnRequest;
 
     use super::*;
 
@@ -96,7 +96,7 @@ mod tests {
     fn read_that_a_commit_will_validate_is_not_sampled() {
         for is_peek in [false, true] {
             let keys = vec![Wanted { key: "key".into(), needs_value: true }];
-            let fetch = TurnRequest::Fetch { is_peek, keys, selections: Vec::new() };
+            let fetch = KeyRequest::Fetch { is_peek, keys, selections: Vec::new() };
             assert_eq!(keys_of(&RequestBody::Command(encode_whole(&fetch))).is_none(), is_peek);
         }
     }

@@ -12,7 +12,7 @@ fn patch_at(offset: usize, len: usize) -> Patch {
 }
 
 fn action(patch: Patch) -> Action {
-    Action::Edit(patch.into_edit())
+    Action::Patch(Box::new(patch))
 }
 
 fn with_string(len: usize) -> Log {

@@ -39,7 +39,7 @@ fn write_secrets(sim: &mut Cluster, is_put: bool) {
             false => Operation::delete(key),
         };
         let at = sim.world.administrators().start;
-        ask(sim, at, |core, now, due| core.submit(now, operation, due)).unwrap().outcome.unwrap();
+        ask(sim, at, operation).unwrap().outcome.unwrap();
     }
 }
 
@@ -141,7 +141,7 @@ fn a_start_after_a_mass_deletion_does_not_load_the_deleted_values() {
         sim.world.stop_clients();
         let write = |sim: &mut Cluster, operation| {
             let at = sim.world.administrators().start;
-            ask(sim, at, |core, now, due| core.submit(now, operation, due)).unwrap().outcome.unwrap();
+            ask(sim, at, operation).unwrap().outcome.unwrap();
         };
         (0..VALUES)
             .for_each(|key| write(&mut sim, Operation::put(format!("long-{key}"), vec![1; 512 << 10])));

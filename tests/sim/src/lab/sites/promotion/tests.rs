@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use haystack_client::core::Answer;
+use haystack_client::core::data::Request;
 use haystack_core::node::Unready;
 use haystack_status::{Health, Survey, View, before_restart, judge, show};
 use haystack_wire::ids::LogIndex;
@@ -18,9 +19,7 @@ use crate::phases::recovery::ask;
 fn view_from(sim: &mut Cluster, at: usize) -> View {
     let node = sim.world.id_at(at).unwrap();
     let admin = sim.world.administrators().start;
-    let asked = ask(sim, admin, |core, now, due| {
-        core.submit_admin(now, AdminTarget::Node(node), AdminRequest::Status, due)
-    });
+    let asked = ask(sim, admin, Request::admin(AdminTarget::Node(node), AdminRequest::Status));
     let Ok(Answer::Admin(reply)) = asked.unwrap().outcome else { panic!("no status") };
     let AdminReply::Status(status) = *reply else { panic!("{reply:?}") };
     let mut survey = Survey::default();
@@ -127,12 +126,7 @@ fn a_promoted_site_restarts_alone_even_if_it_is_preferred() -> Check {
     promote(sim, &GROUPS)?;
     sim.pass(5 * SECONDS)?;
     let change = Change::PreferredZones(vec!["z1".to_owned()]);
-    assert!(administer(sim, |core, now, due| core.submit_configure(
-        now,
-        AdminTarget::Any,
-        change.clone(),
-        due
-    ))?);
+    assert!(administer(sim, AdminTarget::Any, change.clone())?);
     sim.pass(SECONDS)?;
     sim.world.restart(DISTANT);
     sim.pass(5 * SECONDS)?;
@@ -179,7 +173,7 @@ fn a_node_that_missed_the_finalization_releases_no_other() -> Check {
     sim.pass(2 * SECONDS)?;
     assert!(sim.world.nodes().all(|(_, node)| node.mode().level == Level::OLDEST));
     let raise = Maintenance::RaiseLevel { level: Level::LATEST.number() };
-    assert!(administer(sim, |core, now, due| core.submit_maintenance(now, AdminTarget::Any, raise, due))?);
+    assert!(administer(sim, AdminTarget::Any, raise)?);
     sim.pass(SECONDS)?;
     sim.world.kill(MAIN[1]);
     promote(sim, &GROUPS)?;

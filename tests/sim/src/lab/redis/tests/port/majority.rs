@@ -17,9 +17,7 @@ fn start() -> Store {
 /// The value that a stale read of `key` returns, and for how many milliseconds its replica has had no leader.
 fn stale_read(store: &Store) -> (String, u64) {
     let read = Operation::Get { key: "key".into(), stale: true };
-    let completion = store.with_cluster(|sim| {
-        recovery::ask(sim, sim.world.administrators().start, |client, now, due| client.submit(now, read, due))
-    });
+    let completion = store.with_cluster(|sim| recovery::ask(sim, sim.world.administrators().start, read));
     match completion.unwrap().outcome {
         Ok(Answer::Stale { age_ms, found: Some(found), .. }) => {
             (found.value.escape_ascii().to_string(), age_ms)
