@@ -72,6 +72,8 @@ pub(super) fn on_refused(
             } else {
                 // Ask whatever the epoch, since an unpublished split does not change it.
                 servers.ask(now, link);
+                // A daemon that has only passed the refusal on may never learn of that split.
+                op.switch_daemon();
                 PAUSE
             }
         }

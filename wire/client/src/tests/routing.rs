@@ -136,6 +136,16 @@ fn a_stale_read_does_not_wait_for_the_probe_of_a_write() {
 }
 
 #[test]
+fn a_daemon_that_refuses_a_moved_key_but_has_no_newer_map_is_left() {
+    let mut sim = ClientSim::new(4, 3, 1);
+    written(sim.call(Operation::put("a", "1"), 5000));
+    let epoch = sim.cluster().map().epoch;
+    sim.daemons[0].default_act = Act::Refuse(Refusal::WrongGroup { slot: Slot(0), epoch });
+    sim.cluster().group(1).leader = Some(1);
+    written(sim.call(Operation::put("a", "2"), 5000));
+}
+
+#[test]
 fn a_daemon_found_dead_in_one_group_is_avoided_in_the_others() {
     let mut sim = ClientSim::new(16, 3, 2);
     let map = sim.cluster().map().clone();
