@@ -172,6 +172,10 @@ impl Threads {
     pub(super) fn deadline(&mut self, now: u64, clock: Clock) -> Option<Instant> {
         let local = clock.at(now);
         let count = self.count();
+        // Its timers do not show the input that a stalled thread has got, which it handles within the stall's period.
+        if self.stall > 0 && self.runs_from(0, now) > now {
+            return Some(local);
+        }
         let of = |thread: &mut Thread| {
             let message = thread.inbox.front().filter(|_| count > 1).map(|(at, _)| clock.at(*at));
             thread.gateway.poll_timeout(local).into_iter().chain(message).min()
