@@ -15,7 +15,7 @@ use crate::tree::COPIED_MAX;
 
 /// Expired keys that an entry frees for each deadline that it sets.
 const FREED_PER_DEADLINE: usize = 2;
-/// The most operations for [`Keyspace::retire_in_order_of_puts`].
+/// The most operations for [`only_puts`]. Their results are far below the size limit of a decision.
 const PLAIN_PUTS_MAX: usize = 4096;
 /// The changes whose rows in the expiry schedule are prefetched together. Their memory must fit the CPU's cache.
 pub(super) const PREFETCHED_CHANGES: usize = 32;
@@ -62,9 +62,10 @@ pub(crate) fn local_keys<'a>(
     transaction.keys().map(|(key, _)| key).filter(|key| !remotes.contains_key(key))
 }
 
-/// Whether an operation is a `Put` that sets no time to live.
-const fn is_plain_put(op: &Op) -> bool {
-    matches!(op.action, Action::Put { expiry: Expiry::Keep | Expiry::Never, .. })
+/// Whether a transaction only sets a limited number of keys, without conditions or a time to live.
+fn only_puts(Transaction { conditions, then, .. }: &Transaction) -> bool {
+    let is_plain = |op: &Op| matches!(op.action, Action::Put { expiry: Expiry::Keep | Expiry::Never, .. });
+    conditions.is_empty() && then.len() <= PLAIN_PUTS_MAX && then.iter().all(is_plain)
 }
 
 /// Whether a result has a value that no client could decode.
@@ -100,7 +101,14 @@ impl Keyspace {
     pub(crate) fn commit(&mut self, transaction: &Transaction, remotes: &Remotes<'_>) -> Bytes {
         let tested = transaction.conditions.iter().map(|condition| &condition.key);
         self.prefetch_keys(tested.chain(transaction.then.iter().map(|op| &op.key)));
-        let (verdict, mut changes) = self.evaluate(transaction, remotes);
+        // What its keys hold changes only the results of such a transaction. They are therefore read when they are written,
+        // which needs no second search.
+        let is_blind = remotes.is_empty() && only_puts(transaction);
+        let (verdict, mut changes) = if is_blind {
+            evaluate(transaction, |_, _| (None, None), |_| false)
+        } else {
+            self.evaluate(transaction, remotes)
+        };
         if self.rows.tracks_reads() {
             self.note_uses(transaction, !matches!(verdict, Verdict::Otherwise(_)));
         }
@@ -118,14 +126,16 @@ impl Keyspace {
                 Update { key: key.clone(), lock, change }
             },
         );
-        let decision = Decision { updates: updates.collect(), verdict };
+        let mut decision = Decision { updates: updates.collect(), verdict };
         let len = decision.encoded_len();
         // This is the last way to fail, so it precedes every change: a transaction applies entirely or not at all.
         if len > VALUE_LIMIT && (len > TRANSACTION_BYTES_MAX || returns_long_value(&decision.verdict)) {
             return too_large();
         }
-        if remotes.is_empty() && changes.len() > AT_ONCE_COLLECTIONS_MIN && self.has_collections() {
-            self.retire_in_order_of_puts(transaction);
+        // An entry frees only the first collections that it replaces, so their order is part of the replicated state. It is
+        // the order of the keys, except that released replicas go by the order of the operations in this case.
+        if is_blind && changes.len() > AT_ONCE_COLLECTIONS_MIN && self.has_collections() && !self.is_timed() {
+            transaction.then.iter().for_each(|op| self.editor.retire(&mut self.rows, &op.key));
         }
         if changes.iter().any(|it| it.change.moved_from().is_some()) {
             changes.iter_mut().for_each(|it| it.found = self.free_if_passed(it.key, it.found));
@@ -134,37 +144,34 @@ impl Keyspace {
         if let (Some((key, feed, payload)), Verdict::Then(_)) = (transaction.post(), &decision.verdict) {
             self.post(feed, key, payload);
         }
-        self.apply_changes(&changes);
+        let unread = match &mut decision.verdict {
+            Verdict::Then(results) if is_blind => &mut results[..],
+            _ => &mut [],
+        };
+        self.apply_changes(&changes, unread);
         encode_whole(&decision)
     }
 
     /// Each key has one change, and no change affects another key's deadline, so the deadlines that were read stay current.
-    fn apply_changes(&mut self, changes: &[Planned<'_>]) {
+    /// If the keys have not been read, this reads them, and completes the `unread` results.
+    fn apply_changes(&mut self, changes: &[Planned<'_>], unread: &mut [OpResult]) {
         let mut deadlines = 0;
         for batch in changes.chunks(PREFETCHED_CHANGES) {
             let expiries =
                 batch.iter().map(|it| (&it.key[..], it.found, it.change.expiry().unwrap_or(Expiry::Never)));
             self.deadlines().prefetch(expiries);
-            for Planned { key, change, found } in batch {
+            for Planned { key, change, position, found } in batch {
+                let found = unread.get_mut(*position).map_or(*found, |result| {
+                    let (item, deadline) = self.item_and_deadline(key, false, self.rows.clock);
+                    *result = OpResult::Done { previous: item.map(|item| item.version) };
+                    deadline
+                });
                 // An expired record is freed first, so that the change does not inherit its deadline or its rows.
-                let deadline = self.free_if_passed(key, *found);
+                let deadline = self.free_if_passed(key, found);
                 self.change_found(key, deadline, change);
                 deadlines += usize::from(change.expiry().and_then(Expiry::new_ttl_ms).is_some());
             }
         }
         self.free_due(deadlines * FREED_PER_DEADLINE);
-    }
-
-    /// An entry frees only the first collections that it replaces, so their order is part of the replicated state. It is the
-    /// order of the keys, with one exception that released replicas have: a transaction of plain puts, in a partition
-    /// that is not [timed](Self::is_timed), goes by the order of its operations.
-    fn retire_in_order_of_puts(&mut self, Transaction { conditions, then: ops, .. }: &Transaction) {
-        if conditions.is_empty()
-            && !self.is_timed()
-            && ops.len() <= PLAIN_PUTS_MAX
-            && ops.iter().all(is_plain_put)
-        {
-            ops.iter().for_each(|op| self.editor.retire(&mut self.rows, &op.key));
-        }
     }
 }

@@ -422,6 +422,8 @@ pub struct KeyChange<'t, T> {
     pub key: &'t Bytes,
     /// The change.
     pub change: Change,
+    /// The position of the first operation that changes the key.
+    pub position: usize,
     /// What the reader found beside the key's item, so that it need not search again to apply the change.
     pub found: T,
 }
@@ -470,7 +472,7 @@ pub fn evaluate<T>(
         }
         match earlier {
             Some(earlier) => *earlier = change.after(earlier.clone()),
-            None => changes.push(KeyChange { key, change, found }),
+            None => changes.push(KeyChange { key, change, position: at, found }),
         }
     }
     // The failure to report is the one at which running the operations in their own order would stop.
