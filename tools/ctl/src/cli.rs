@@ -34,18 +34,18 @@ use haystack_wire::address::Address;
 use haystack_wire::database::Database;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::inspection::RANKING_MAX;
-use structopt::StructOpt;
-use structopt::clap::{AppSettings, ArgGroup, ArgMatches, Error, ErrorKind, Shell};
+use structopt::clap::{App, AppSettings, ArgGroup, ArgMatches, Error, ErrorKind, Shell};
+use structopt::{StructOpt, StructOptInternal as _};
 
 use crate::failure::Failure;
 pub(crate) use admin::{
-    Abort, Config, ConfigCommand, How, Keep, Leave, Plans, Rebalance, Recover, Remove, Replace, RollingCheck,
-    Set, SetCommand, Split, TransferLeader, Upgrade,
+    Abort, ConfigCommand, How, Keep, Leave, Plans, Recover, Remove, Replace, RollingCheck, SetCommand, Split,
+    TransferLeader, UpgradeCommand,
 };
-pub(crate) use authority::{Authority, AuthorityCommand};
+pub(crate) use authority::AuthorityCommand;
 pub(crate) use backup::Backup;
 pub(crate) use bug_report::BugReport;
-pub(crate) use cache::{Cache, CacheCommand};
+pub(crate) use cache::CacheCommand;
 pub(crate) use data::{Cas, Db, Delete, Dump, Expire, Get, Incr, List, OneKey, Put, ttl_ms};
 use groups::COMMANDS;
 pub(crate) use init::{
@@ -58,30 +58,11 @@ pub(crate) use lock::Lock;
 pub(crate) use migrate::{Import, Migration};
 pub(crate) use restore::Restore;
 pub(crate) use txn::Txn;
-pub(crate) use user::{User, UserCommand};
+pub(crate) use user::UserCommand;
 pub(crate) use verify::Verify;
 pub(crate) use watch::Watch;
 
-/// Read, write and administer a stormy-haystack cluster
-#[derive(Debug, StructOpt)]
-#[structopt(
-    name = "haystackctl",
-    after_help = groups::EXIT_STATUS,
-    setting = AppSettings::SubcommandRequiredElseHelp,
-    global_setting = AppSettings::VersionlessSubcommands,
-    global_setting = AppSettings::UnifiedHelpMessage,
-    global_setting = AppSettings::DeriveDisplayOrder,
-    global_setting = AppSettings::AllArgsOverrideSelf,
-)]
-pub(crate) struct Cli {
-    #[structopt(flatten)]
-    _options: Options,
-    #[structopt(subcommand)]
-    command: Command,
-}
-
-/// Options of every command, before or after its name.
-// The `_options` fields only declare them to clap. `of_all_levels` reads their values.
+// Options of every command, before or after its name. A doc comment here would replace each command's description.
 #[derive(Clone, Debug, Default, PartialEq, StructOpt)]
 pub(crate) struct Options {
     /// Nodes to contact; one reachable node is enough [default: $HAYSTACK_CONNECT, or the cluster and key that
@@ -115,9 +96,16 @@ pub(crate) struct Options {
 pub(crate) struct Addresses(pub(crate) Vec<String>);
 
 /// Read, write and administer a stormy-haystack cluster
-// structopt uses this doc comment, not the one on `Cli`, as the description of the program.
 #[derive(Debug, StructOpt)]
-#[expect(dead_code, reason = "some fields only declare arguments to clap")]
+#[structopt(
+    name = "haystackctl",
+    after_help = groups::EXIT_STATUS,
+    setting = AppSettings::SubcommandRequiredElseHelp,
+    global_setting = AppSettings::VersionlessSubcommands,
+    global_setting = AppSettings::UnifiedHelpMessage,
+    global_setting = AppSettings::DeriveDisplayOrder,
+    global_setting = AppSettings::AllArgsOverrideSelf,
+)]
 pub(crate) enum Command {
     /// Print the value or the elements of a key; exit 1 if it does not exist
     Get(Get),
@@ -148,18 +136,19 @@ pub(crate) enum Command {
     /// Show hot and large keys, slow commands and busy clients; exit 1 if a node is missing
     Top(Top),
     /// List the members known to one node
-    Members(Plain),
+    Members,
     /// Print the current addresses for applications
-    Addresses(Plain),
+    Addresses,
     /// List partitions with their slots, leaders and replicas
     Partitions(Partitions),
     /// Show the coordinator; exit 5 if it is unreachable
-    Coordinator(Plain),
+    Coordinator,
     /// Show which nodes serve a key
     Where(Where),
     /// Show the event log of the first reachable node in --connect
     Events(Events),
     /// Wait until the cluster is ready
+    #[expect(dead_code, reason = "its field only declares an argument to clap")]
     Wait(Wait),
     /// Test a live cluster for linearizability while you cause faults; exit 1 on a violation
     Verify(Verify),
@@ -188,9 +177,9 @@ pub(crate) enum Command {
     /// Move all replicas of a node to another node
     Replace(Replace),
     /// Spread replicas and leaders evenly across the nodes
-    Rebalance(Rebalance),
+    Rebalance(How),
     /// Set the replication factor
-    Set(Set),
+    Set(SetCommand),
     /// Split a partition in two
     Split(Split),
     /// Transfer leadership of a partition to another replica
@@ -200,13 +189,13 @@ pub(crate) enum Command {
     /// Cancel a plan that is not yet decided
     Abort(Abort),
     /// Show or change cluster-wide settings: memory, repairs, splits, read leases
-    Config(Config),
+    Config(ConfigCommand),
     /// Mark databases or prefixes as caches, whose keys are evicted when memory is short
-    Cache(Cache),
+    Cache(CacheCommand),
     /// Check whether it is safe to restart the next node; exit 1 if not
     RollingCheck(RollingCheck),
     /// Complete an upgrade of the cluster
-    Upgrade(Upgrade),
+    Upgrade(UpgradeCommand),
     /// Inspect or recover partitions that have permanently lost their majority
     Recover(Recover),
     /// Create the config and keys for a new cluster, or the config for a joining node
@@ -220,11 +209,11 @@ pub(crate) enum Command {
     /// Renew or replace this host's certificate for the Redis port
     Certificate(Certificate),
     /// Replace the cluster's certificate authority (CA)
-    Authority(Authority),
+    Authority(AuthorityCommand),
     /// Create and rotate encryption keys
-    Key(Key),
+    Key(KeyCommand),
     /// Manage the users of the Redis port on all nodes
-    User(User),
+    User(UserCommand),
     /// Bootstrap a new, empty cluster after the data of all nodes was lost
     Found(Found),
     /// Run a step in the life of a pod of the Helm chart
@@ -233,21 +222,12 @@ pub(crate) enum Command {
     Completions(Completions),
 }
 
-/// A command without arguments.
-#[derive(Debug, StructOpt)]
-pub(crate) struct Plain {
-    #[structopt(flatten)]
-    _options: Options,
-}
-
 /// Arguments of `status`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Status {
     /// List healthy partitions too, with their views and the epoch
     #[structopt(long)]
     pub(crate) groups: bool,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `top`.
@@ -258,8 +238,6 @@ pub(crate) struct Top {
     /// Rows of each table, 1 to 100
     #[structopt(long, value_name = "N", default_value = "10", parse(try_from_str = rows), allow_hyphen_values = true)]
     pub(crate) limit: usize,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `partitions`.
@@ -268,8 +246,6 @@ pub(crate) struct Partitions {
     /// List only partitions with a replica on this node (name, address or ID prefix)
     #[structopt(long, value_name = "NODE")]
     pub(crate) of: Option<String>,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `where`.
@@ -280,8 +256,6 @@ pub(crate) struct Where {
     pub(crate) key: OsString,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `events`.
@@ -303,8 +277,6 @@ pub(crate) struct Events {
         allow_hyphen_values = true
     )]
     pub(crate) from: u64,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `wait`.
@@ -315,18 +287,6 @@ pub(crate) struct Wait {
     /// restore is unfinished
     #[structopt(long = "ready", group = "until")]
     _ready: bool,
-    #[structopt(flatten)]
-    _options: Options,
-}
-
-/// Arguments of `key`.
-#[derive(Debug, StructOpt)]
-#[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
-pub(crate) struct Key {
-    #[structopt(flatten)]
-    _options: Options,
-    #[structopt(subcommand)]
-    pub(crate) command: KeyCommand,
 }
 
 /// Arguments of `found`.
@@ -345,8 +305,6 @@ pub(crate) struct Found {
     /// Do not ask for confirmation
     #[structopt(long)]
     pub(crate) yes: bool,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `completions`.
@@ -359,8 +317,23 @@ pub(crate) struct Completions {
 
 impl Completions {
     pub(crate) fn script(&self) -> String {
-        completions::script(Cli::clap(), self.shell)
+        completions::script(app(), self.shell)
     }
+}
+
+/// The declarations of all commands and options.
+fn app() -> App<'static, 'static> {
+    with_options(Command::clap())
+}
+
+/// Adds [`Options`] to a command and to those below it.
+fn with_options(mut command: App<'static, 'static>) -> App<'static, 'static> {
+    // `completions` needs no options, and `kubernetes` has them among its own arguments.
+    if matches!(command.get_name(), "completions" | "kubernetes") {
+        return command;
+    }
+    command.p.subcommands = command.p.subcommands.drain(..).map(with_options).collect();
+    Options::augment_clap(command)
 }
 
 /// The parsed command line.
@@ -378,15 +351,14 @@ pub(crate) enum Asked {
 /// A usage failure if the command line is invalid. It is returned because clap itself would exit with status 1 instead
 /// of the usage status.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, Failure> {
-    let Checked::Args(args) =
-        args::check(&Cli::clap(), migrate::expand_host_flag(args)).map_err(Failure::usage)?
+    let Checked::Args(args) = args::check(&app(), migrate::expand_host_flag(args)).map_err(Failure::usage)?
     else {
         return Ok(Asked::Text(concat!("haystackctl ", env!("CARGO_PKG_VERSION")).to_owned()));
     };
     let has_dash = args.iter().any(|arg| arg.as_encoded_bytes().starts_with(b"-"));
-    match Cli::clap().get_matches_from_safe(&args) {
+    match app().get_matches_from_safe(&args) {
         Ok(matches) => {
-            Ok(Asked::Command(Box::new(Cli::from_clap(&matches).command), Options::of_all_levels(&matches)))
+            Ok(Asked::Command(Box::new(Command::from_clap(&matches)), Options::of_all_levels(&matches)))
         }
         Err(error) => match error.kind {
             ErrorKind::HelpDisplayed => Ok(Asked::Text(groups::regroup(&error.message))),
@@ -544,14 +516,13 @@ impl Command {
                 | Self::Refresh(_)
                 | Self::Certificate(_)
                 | Self::Authority(_)
-                | Self::Key(Key {
-                    command: KeyCommand::New(_)
+                | Self::Key(
+                    KeyCommand::New
                         | KeyCommand::Client(_)
                         | KeyCommand::Add(_)
                         | KeyCommand::Use(_)
-                        | KeyCommand::Remove(_),
-                    ..
-                })
+                        | KeyCommand::Remove(_)
+                )
                 | Self::Completions(_)
                 | Self::Backup(Backup { verify: true, .. })
         )
@@ -567,14 +538,14 @@ impl Command {
             | Self::Cas(Cas { db, ttl: None, .. })
             | Self::Delete(Delete { db, prefix: None, .. }) => is_first(db),
             Self::Dump(Dump { db, prefix, .. }) => db.given.is_none() && prefix.is_none(),
-            Self::Config(asked) => matches!(asked.command, ConfigCommand::Get(_)),
-            Self::Backup(_)
+            Self::Config(ConfigCommand::Get(_))
+            | Self::Backup(_)
             | Self::Status(_)
             | Self::Top(_)
-            | Self::Members(_)
-            | Self::Addresses(_)
+            | Self::Members
+            | Self::Addresses
             | Self::Partitions(_)
-            | Self::Coordinator(_)
+            | Self::Coordinator
             | Self::Where(_)
             | Self::Events(_)
             | Self::Wait(_)

@@ -43,7 +43,7 @@ use haystack_console::release::Requirement;
 use haystack_copy::{dump, load, migrate};
 use haystack_wire::message::data::Expiry;
 
-use crate::cli::Command;
+use crate::cli::{Command, UpgradeCommand};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output;
@@ -75,10 +75,10 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Lock(asked) => lock::lock(asked, context),
         Command::Status(asked) => status::status(asked, context),
         Command::Top(asked) => top::top(asked, context),
-        Command::Members(_) => members::members(context),
-        Command::Addresses(_) => addresses::addresses(context),
+        Command::Members => members::members(context),
+        Command::Addresses => addresses::addresses(context),
         Command::Partitions(asked) => partitions::partitions(asked, context),
-        Command::Coordinator(_) => coordinator::coordinator(context),
+        Command::Coordinator => coordinator::coordinator(context),
         Command::Where(asked) => locate::locate(asked, context),
         Command::Events(asked) => events::events(asked, context),
         Command::Wait(_) => status::wait_ready(context),
@@ -97,25 +97,25 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Keep(asked) => orders::keep(asked, context),
         Command::Remove(asked) => orders::remove(asked, context),
         Command::Replace(asked) => orders::replace(asked, context),
-        Command::Rebalance(asked) => orders::rebalance(asked, context),
+        Command::Rebalance(how) => orders::rebalance(*how, context),
         Command::Set(asked) => orders::set(asked, context),
         Command::Split(asked) => orders::split(asked, context),
         Command::TransferLeader(asked) => orders::transfer_leader(asked, context),
         Command::Plans(asked) => plans::plans(asked, context),
         Command::Abort(asked) => orders::abort(asked, context),
         Command::Config(asked) => config::config(asked, context),
-        Command::Cache(asked) => cache::cache(&asked.command, context),
+        Command::Cache(asked) => cache::cache(asked, context),
         Command::RollingCheck(asked) => rolling::rolling_check(asked, context),
-        Command::Upgrade(_) => upgrade::finalize(context),
+        Command::Upgrade(UpgradeCommand::Finalize) => upgrade::finalize(context),
         Command::Recover(asked) => recover::recover(asked, context),
         Command::Init(asked) => init::init(asked, context),
         Command::Install(asked) => init::install(asked, context),
         Command::Bundle(asked) => init::bundle(asked, context),
         Command::Refresh(asked) => init::refresh(asked, context),
         Command::Certificate(asked) => init::certificate(asked, context),
-        Command::Authority(asked) => init::authority(&asked.command, context),
-        Command::Key(asked) => key::key(&asked.command, context),
-        Command::User(asked) => user::user(&asked.command, context),
+        Command::Authority(asked) => init::authority(asked, context),
+        Command::Key(asked) => key::key(asked, context),
+        Command::User(asked) => user::user(asked, context),
         Command::Found(asked) => found::found(asked, context),
         Command::Kubernetes(asked) => kubernetes::kubernetes(asked, context),
         Command::Completions(asked) => output::write(asked.script().as_bytes()).map(|()| Exit::Done),

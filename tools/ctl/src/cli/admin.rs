@@ -4,9 +4,6 @@ use haystack_client::GroupId;
 use haystack_wire::message::directory::REPLICAS_LIMIT;
 use haystack_wire::message::plan::PlanId;
 use structopt::StructOpt;
-use structopt::clap::AppSettings;
-
-use super::{Options, Plain};
 
 /// The `--plan` and `--wait` flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StructOpt)]
@@ -27,8 +24,6 @@ pub(crate) struct Leave {
     pub(crate) node: String,
     #[structopt(flatten)]
     pub(crate) how: How,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `remove`.
@@ -44,8 +39,6 @@ pub(crate) struct Remove {
     pub(crate) accept_data_loss: bool,
     #[structopt(flatten)]
     pub(crate) how: How,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `keep`.
@@ -54,8 +47,6 @@ pub(crate) struct Keep {
     /// Node name, address or ID prefix
     #[structopt(value_name = "NODE")]
     pub(crate) node: String,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `replace`.
@@ -69,27 +60,6 @@ pub(crate) struct Replace {
     pub(crate) new: String,
     #[structopt(flatten)]
     pub(crate) how: How,
-    #[structopt(flatten)]
-    _options: Options,
-}
-
-/// Arguments of `rebalance`.
-#[derive(Debug, StructOpt)]
-pub(crate) struct Rebalance {
-    #[structopt(flatten)]
-    pub(crate) how: How,
-    #[structopt(flatten)]
-    _options: Options,
-}
-
-/// Arguments of `set`.
-#[derive(Debug, StructOpt)]
-#[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
-pub(crate) struct Set {
-    #[structopt(flatten)]
-    _options: Options,
-    #[structopt(subcommand)]
-    pub(crate) command: SetCommand,
 }
 
 /// Set the replication factor
@@ -107,8 +77,6 @@ pub(crate) struct SetReplicas {
     pub(crate) replicas: u32,
     #[structopt(flatten)]
     pub(crate) how: How,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `split`.
@@ -121,8 +89,6 @@ pub(crate) struct Split {
     pub(crate) partition: GroupId,
     #[structopt(flatten)]
     pub(crate) how: How,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `transfer-leader`.
@@ -134,8 +100,6 @@ pub(crate) struct TransferLeader {
     /// New leader, which must hold a replica (name, address or ID prefix)
     #[structopt(value_name = "NODE")]
     pub(crate) node: String,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `recover`.
@@ -156,8 +120,6 @@ pub(crate) struct Recover {
     /// Let a restarted main site serve without the other site. If that site was promoted, the new writes are lost
     #[structopt(long, conflicts_with_all = &["group", "apply", "accept-data-loss", "accept-empty"])]
     pub(crate) not_promoted: bool,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `plans`.
@@ -166,8 +128,6 @@ pub(crate) struct Plans {
     /// Wait until all plans are complete, up to --timeout if given
     #[structopt(long)]
     pub(crate) wait: bool,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `abort`.
@@ -176,18 +136,6 @@ pub(crate) struct Abort {
     /// Plan number, as listed by `plans`
     #[structopt(value_name = "PLAN", parse(try_from_str = plan), allow_hyphen_values = true)]
     pub(crate) plan: PlanId,
-    #[structopt(flatten)]
-    _options: Options,
-}
-
-/// Arguments of `config`.
-#[derive(Debug, StructOpt)]
-#[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
-pub(crate) struct Config {
-    #[structopt(flatten)]
-    _options: Options,
-    #[structopt(subcommand)]
-    pub(crate) command: ConfigCommand,
 }
 
 /// Show or change cluster-wide settings
@@ -205,8 +153,6 @@ pub(crate) struct ConfigGet {
     /// Setting name [default: all]
     #[structopt(value_name = "KEY")]
     pub(crate) key: Option<String>,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `config set`.
@@ -219,8 +165,6 @@ pub(crate) struct ConfigSet {
     /// New value. Durations look like `30s`, and sizes like `10MiB`
     #[structopt(value_name = "VALUE", allow_hyphen_values = true)]
     pub(crate) value: String,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `rolling-check`.
@@ -234,27 +178,14 @@ pub(crate) struct RollingCheck {
     /// Wait until a restart is safe, up to --timeout if given
     #[structopt(long)]
     pub(crate) wait: bool,
-    #[structopt(flatten)]
-    _options: Options,
-}
-
-/// Arguments of `upgrade`.
-#[derive(Debug, StructOpt)]
-#[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
-pub(crate) struct Upgrade {
-    #[structopt(flatten)]
-    _options: Options,
-    #[structopt(subcommand)]
-    _command: UpgradeCommand,
 }
 
 /// Complete an upgrade of the cluster
 #[derive(Debug, StructOpt)]
-#[expect(dead_code, reason = "some fields only declare arguments to clap")]
-enum UpgradeCommand {
+pub(crate) enum UpgradeCommand {
     /// Raise the feature level to the highest that all nodes support. No node can be rolled back afterwards. The cluster
     /// does this by itself 24 hours after an upgrade, unless the setting `auto_finalize` is `no`
-    Finalize(Plain),
+    Finalize,
 }
 
 fn replicas(text: &str) -> Result<u32, String> {

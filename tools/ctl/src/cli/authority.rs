@@ -1,20 +1,8 @@
 //! Arguments of `authority`.
 
 use structopt::StructOpt;
-use structopt::clap::AppSettings;
 
-use super::Options;
 use super::init::Bundle;
-
-/// Arguments of `authority`.
-#[derive(Debug, StructOpt)]
-#[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
-pub(crate) struct Authority {
-    #[structopt(flatten)]
-    _options: Options,
-    #[structopt(subcommand)]
-    pub(crate) command: AuthorityCommand,
-}
 
 /// Replace the cluster's certificate authority (CA)
 #[derive(Debug, StructOpt)]

@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 use haystack_wire::message::caches::CacheRules;
 use structopt::StructOpt;
 
-use super::Options;
-
 const HELP: &str = "CONSISTENCY:
     A backup holds all keys as they were at one instant, with whole transactions. That needs a key
     with the rights `r` and `a`. Writes pause for about one round trip, and slow down if they outrun the backup.
@@ -40,8 +38,6 @@ pub(crate) struct Backup {
     /// --scheduled, take a backup even if none is due
     #[structopt(long, conflicts_with = "verify")]
     pub(crate) force: bool,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 impl Backup {

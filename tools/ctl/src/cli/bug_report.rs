@@ -4,8 +4,6 @@ use std::path::PathBuf;
 
 use structopt::StructOpt;
 
-use super::Options;
-
 const HELP: &str = "CONTENTS:
     The report is plain text. It has the versions, facts about this host, its daemons' effective config, metrics and
     recent journal, the names and sizes of their files, and the cluster's status, settings and events. A part that is
@@ -25,6 +23,4 @@ pub(crate) struct BugReport {
     /// Config directory
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,
-    #[structopt(flatten)]
-    _options: Options,
 }

@@ -3,24 +3,12 @@
 use bytes::Bytes;
 use haystack_wire::message::caches::{NO_EVICTION, Policy, Scope};
 use structopt::StructOpt;
-use structopt::clap::{AppSettings, ArgGroup};
+use structopt::clap::ArgGroup;
 
 use super::data::Db;
-use super::{Options, Plain};
-
-/// Arguments of `cache`.
-#[derive(Debug, StructOpt)]
-#[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
-pub(crate) struct Cache {
-    #[structopt(flatten)]
-    _options: Options,
-    #[structopt(subcommand)]
-    pub(crate) command: CacheCommand,
-}
 
 /// Mark databases or prefixes as caches, whose keys are evicted when memory is short
 #[derive(Debug, StructOpt)]
-#[expect(dead_code, reason = "some fields only declare arguments to clap")]
 pub(crate) enum CacheCommand {
     /// Let the least recently used keys of a database or prefix be evicted, or change a rule's policy
     ///
@@ -29,7 +17,7 @@ pub(crate) enum CacheCommand {
     /// Remove a rule. Its keys stay, and are no longer evicted; exit 1 if there is no such rule
     Remove(Keys),
     /// List the rules with their keys and memory
-    List(Plain),
+    List,
 }
 
 // A doc comment here would replace the description of `cache add`.
@@ -41,8 +29,6 @@ pub(crate) struct Keys {
     /// Only the keys that begin with this text, in database 0 unless --db is given
     #[structopt(long, value_name = "TEXT", parse(try_from_str = Scope::parse_prefix), allow_hyphen_values = true)]
     prefix: Option<Bytes>,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `cache add`.

@@ -10,7 +10,7 @@ use haystack_wire::message::data::TTL_MAX_MS;
 use structopt::StructOpt;
 use structopt::clap::{AppSettings, ArgGroup};
 
-use super::{Options, version};
+use super::version;
 
 /// The option that selects a database.
 #[derive(Clone, Copy, Debug, StructOpt)]
@@ -67,8 +67,6 @@ pub(crate) struct Get {
     pub(crate) stale: bool,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `put`.
@@ -86,8 +84,6 @@ pub(crate) struct Put {
     pub(crate) ttl: Option<u64>,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `delete`.
@@ -108,8 +104,6 @@ pub(crate) struct Delete {
     pub(crate) yes: bool,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `cas`.
@@ -146,8 +140,6 @@ pub(crate) struct Cas {
     pub(crate) ttl: Option<u64>,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `ttl` and `persist`.
@@ -158,8 +150,6 @@ pub(crate) struct OneKey {
     pub(crate) key: OsString,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `expire`.
@@ -173,8 +163,6 @@ pub(crate) struct Expire {
     pub(crate) ttl: u64,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `incr`.
@@ -193,8 +181,6 @@ pub(crate) struct Incr {
     pub(crate) ttl: Option<u64>,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 const LIST_HELP: &str = r#"OUTPUT:
@@ -217,8 +203,6 @@ pub(crate) struct List {
     pub(crate) null: bool,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 impl List {
@@ -249,8 +233,6 @@ pub(crate) struct Dump {
     pub(crate) prefix: Option<OsString>,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Parses a time to live, and rounds it up to milliseconds. A unit is required, because other stores disagree on

@@ -10,8 +10,6 @@ use haystack_wire::message::membership::META_TEXT_LIMIT;
 use rustls::pki_types::DnsName;
 use structopt::StructOpt;
 
-use super::Options;
-
 const INSTANCES_MAX: u16 = 32;
 /// The default port of the `metrics` setting.
 pub(crate) const METRICS_PORT: u16 = 9742;
@@ -73,8 +71,6 @@ pub(crate) struct Init {
     /// Output directory
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `install`.
@@ -101,8 +97,6 @@ pub(crate) struct Install {
     /// Output directory
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `bundle`, and of the other commands that take only a config directory.
@@ -111,8 +105,6 @@ pub(crate) struct Bundle {
     /// Config directory
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `certificate`.
@@ -126,8 +118,6 @@ pub(crate) struct Certificate {
     /// Config directory
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 // A doc comment here would replace the description of the commands.

@@ -5,14 +5,13 @@ use std::path::PathBuf;
 use haystack_wire::keys::Rights;
 use structopt::StructOpt;
 
-use super::{Options, Plain, rights};
+use super::rights;
 
 /// Create and rotate encryption keys
 #[derive(Debug, StructOpt)]
-#[expect(dead_code, reason = "some fields only declare arguments to clap")]
 pub(crate) enum KeyCommand {
     /// Generate a cluster key for the `key_file` of every node
-    New(Plain),
+    New,
     /// Derive a client key from the cluster key
     Client(KeyClient),
     /// Replace the cluster key on all nodes while they serve, or complete an unfinished rotation
@@ -34,8 +33,6 @@ pub(crate) struct KeyClient {
     /// Any combination of `r` (read), `w` (write) and `a` (administer). `w` also reveals values, through `cas` and `incr`
     #[structopt(long, value_name = "RIGHTS", parse(try_from_str = rights))]
     pub(crate) rights: Rights,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `key rotate`.
@@ -52,8 +49,6 @@ pub(crate) struct KeyRotate {
     /// Do not ask for confirmation that the keys of native clients will stop working
     #[structopt(long)]
     pub(crate) yes: bool,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `key add`, `key use` and `key remove`.
@@ -65,6 +60,4 @@ pub(crate) struct KeyChange {
     /// The `key_file` to modify, which keeps its owner and mode but not its ACL. Reload the daemon to apply the change
     #[structopt(long, value_name = "FILE", default_value = "/etc/haystack/cluster.key", parse(from_os_str))]
     pub(crate) ring: PathBuf,
-    #[structopt(flatten)]
-    _options: Options,
 }

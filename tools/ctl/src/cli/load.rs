@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use haystack_copy::load::Format;
 use structopt::StructOpt;
 
-use super::{Db, Options};
+use super::Db;
 
 const HELP: &str = r#"COLLECTIONS AND DATABASES:
     These need JSON records, such as {"key":"k","db":1,"type":"hash","elements":[["field","value"]]}. A collection
@@ -35,8 +35,6 @@ pub(crate) struct Load {
     pub(crate) no_header: bool,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 fn delimiter(text: &str) -> Result<u8, String> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use structopt::StructOpt;
 
-use super::{Options, ttl_ms};
+use super::ttl_ms;
 
 /// The minimum time to live of a lock. With less, the lock would be lost in every leader change.
 const TTL_MIN: Duration = Duration::from_secs(1);
@@ -55,8 +55,6 @@ pub(crate) struct Lock {
     /// Program to run, and its arguments
     #[structopt(value_name = "COMMAND", parse(from_os_str), required = true, last = true)]
     pub(crate) command: Vec<OsString>,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 fn ttl(text: &str) -> Result<Duration, String> {

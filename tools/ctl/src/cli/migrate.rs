@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use haystack_wire::database::Database;
 use structopt::StructOpt;
 
-use super::Options;
 use super::data::database;
 
 pub(super) const HELP: &str = "REDIS:
@@ -62,8 +61,6 @@ pub(crate) struct Migration {
     pub(crate) prefix: Option<OsString>,
     #[structopt(flatten)]
     pub(crate) redis: Redis,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// How to reach Redis. The flags are those of `valkey-cli`.

@@ -7,7 +7,7 @@ use haystack_copy::restore::Suffix;
 use haystack_wire::history::RESTORABLE_MAX;
 use structopt::StructOpt;
 
-use super::{Db, Options};
+use super::Db;
 
 const HELP: &str = "EXPIRY:
     Keys expire at their original time, and those that have expired since the backup are left out
@@ -57,8 +57,6 @@ pub(crate) struct Restore {
     pub(crate) tokens_above: Option<u64>,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 fn token(text: &str) -> Result<u64, String> {

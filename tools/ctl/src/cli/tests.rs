@@ -133,8 +133,8 @@ fn inspection_commands_parse_with_their_options() {
     assert_eq!((events.follow, events.from), (true, 17));
     let (Command::Where(key), _) = asked("haystackctl where -- -k") else { panic!("no where") };
     assert_eq!(key.key, "-k");
-    assert!(matches!(asked("haystackctl members --timeout 1").0, Command::Members(_)));
-    assert!(matches!(asked("haystackctl coordinator").0, Command::Coordinator(_)));
+    assert!(matches!(asked("haystackctl members --timeout 1").0, Command::Members));
+    assert!(matches!(asked("haystackctl coordinator").0, Command::Coordinator));
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn every_suggested_command_and_flag_exists() {
         assert!(tool.contains(&format!("\n    {command} ")), "{command}: {tool}");
         all += &help(&format!("haystackctl {command} --help"));
     }
-    let Err(plain) = Cli::from_iter_safe(["haystackctl", "--help"]) else { panic!("no help") };
+    let Err(plain) = app().get_matches_from_safe(["haystackctl", "--help"]) else { panic!("no help") };
     let listed =
         plain.message.split("SUBCOMMANDS:").nth(1).and_then(|rest| rest.split("\n\n").next()).unwrap();
     // The extra line is the `help` subcommand, which clap adds.

@@ -2,7 +2,7 @@
 
 use structopt::StructOpt;
 
-use super::{Db, Options};
+use super::Db;
 
 /// The input format, for `--help`. A test runs the example.
 pub(crate) const TXN_HELP: &str = r#"EXAMPLE:
@@ -41,6 +41,4 @@ OUTPUT:
 pub(crate) struct Txn {
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }

@@ -5,24 +5,11 @@ use std::path::PathBuf;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::shared;
 use structopt::StructOpt;
-use structopt::clap::AppSettings;
 
 use super::init::Bundle;
-use super::{Options, Plain};
-
-/// Arguments of `user`.
-#[derive(Debug, StructOpt)]
-#[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
-pub(crate) struct User {
-    #[structopt(flatten)]
-    _options: Options,
-    #[structopt(subcommand)]
-    pub(crate) command: UserCommand,
-}
 
 /// Manage the users of the Redis port on all nodes
 #[derive(Debug, StructOpt)]
-#[expect(dead_code, reason = "some fields only declare arguments to clap")]
 pub(crate) enum UserCommand {
     /// Add a user, and print its random token unless you choose a password
     Add(Add),
@@ -39,17 +26,15 @@ pub(crate) enum UserCommand {
     /// Write the current users to this host's users file, so that it holds no revoked password
     Save(Bundle),
     /// List the users with their rights, and where each is defined
-    List(Plain),
+    List,
 }
 
-/// A user's name, and the options of every command.
+/// A user's name.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Named {
     /// User name. Clients that send only a password are the user `default`
     #[structopt(value_name = "NAME", parse(try_from_str = name))]
     pub(crate) name: String,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 /// Arguments of `user add`.

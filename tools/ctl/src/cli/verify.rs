@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use structopt::StructOpt;
 
-use super::{Options, timeout};
+use super::timeout;
 
 const HELP: &str = "Four clients read, write and compare-and-swap one new key per partition. Meanwhile, cause any faults you \
 like. No other key is touched, and the new keys are removed at the end, also after Ctrl-C. To check a backup file, use \
@@ -34,8 +34,6 @@ pub(crate) struct Verify {
     /// Write every operation to this file, as JSON lines
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) history: Option<PathBuf>,
-    #[structopt(flatten)]
-    _options: Options,
 }
 
 fn rate(text: &str) -> Result<u32, String> {

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use structopt::StructOpt;
 use structopt::clap::ArgGroup;
 
-use super::{Db, Options};
+use super::Db;
 
 const HELP: &str = "OUTPUT:
     One line per change: the event (`put`, `delete` or `expire`), a tab and the key, and for `put` a tab and the value.
@@ -35,6 +35,4 @@ pub(crate) struct Watch {
     pub(crate) resume: Option<String>,
     #[structopt(flatten)]
     pub(crate) db: Db,
-    #[structopt(flatten)]
-    _options: Options,
 }

@@ -21,7 +21,7 @@ pub(crate) fn cache(command: &CacheCommand, context: &Context) -> Result<Exit, F
     match command {
         CacheCommand::Add(asked) => change(asked.keys.scope(), Some(asked.policy), context),
         CacheCommand::Remove(keys) => change(keys.scope(), None, context),
-        CacheCommand::List(_) => list(context),
+        CacheCommand::List => list(context),
     }
 }
 

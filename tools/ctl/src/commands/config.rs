@@ -14,7 +14,7 @@ use super::ask;
 use super::orders::warn_of_zones;
 use super::shared::{CATCHES_UP, Editor};
 use super::status::connect_founded;
-use crate::cli::{Config, ConfigCommand};
+use crate::cli::ConfigCommand;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::settings::{self, Home, Number, Records, Setting, Value};
@@ -27,8 +27,8 @@ const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// If there is no such setting, or the coordinator does not answer or refuses.
-pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure> {
-    let values = match &asked.command {
+pub(crate) fn config(asked: &ConfigCommand, context: &Context) -> Result<Exit, Failure> {
+    let values = match asked {
         ConfigCommand::Get(asked) => {
             let setting = asked.key.as_deref().map(settings::find).transpose()?;
             let records = read(context)?;

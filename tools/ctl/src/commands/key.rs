@@ -28,7 +28,7 @@ pub(super) struct NewKeyJson<'a> {
 /// If the cluster key is invalid, or the system's random source fails.
 pub(crate) fn key(command: &KeyCommand, context: &Context) -> Result<Exit, Failure> {
     let text = match command {
-        KeyCommand::New(_) => new_cluster_key(random()?),
+        KeyCommand::New => new_cluster_key(random()?),
         KeyCommand::Client(asked) => client_key(asked)?,
         KeyCommand::Rotate(asked) => return rotate::rotate(asked, random()?, context),
         KeyCommand::Add(asked) => return ring::change(Step::Add, asked, context),

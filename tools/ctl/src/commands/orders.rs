@@ -14,9 +14,7 @@ use super::node::{find_node, find_replaced_node, find_silent_node};
 use super::status;
 use super::status::{View, connect_founded};
 use super::until::{Goal, Waited, wait};
-use crate::cli::{
-    Abort, How, Keep, Leave, Rebalance, Remove, Replace, Set, SetCommand, Split, TransferLeader,
-};
+use crate::cli::{Abort, How, Keep, Leave, Remove, Replace, SetCommand, Split, TransferLeader};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
@@ -88,16 +86,16 @@ pub(crate) fn replace(asked: &Replace, context: &Context) -> Result<Exit, Failur
 ///
 /// # Errors
 /// As [`drain`].
-pub(crate) fn rebalance(asked: &Rebalance, context: &Context) -> Result<Exit, Failure> {
-    Admin::open(context)?.order(Order::Rebalance, asked.how, &Goal::Balanced)
+pub(crate) fn rebalance(how: How, context: &Context) -> Result<Exit, Failure> {
+    Admin::open(context)?.order(Order::Rebalance, how, &Goal::Balanced)
 }
 
 /// Changes how many replicas partitions have.
 ///
 /// # Errors
 /// As [`drain`].
-pub(crate) fn set(asked: &Set, context: &Context) -> Result<Exit, Failure> {
-    let SetCommand::Replicas(asked) = &asked.command;
+pub(crate) fn set(asked: &SetCommand, context: &Context) -> Result<Exit, Failure> {
+    let SetCommand::Replicas(asked) = asked;
     let degree = asked.replicas;
     if degree < 3 {
         let lost = if degree == 1 { "loses data" } else { "makes partitions unavailable" };

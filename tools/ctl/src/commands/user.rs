@@ -95,7 +95,7 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
             })
         }
         UserCommand::Save(asked) => save_users(&asked.dir, context),
-        UserCommand::List(_) => {
+        UserCommand::List => {
             let (mut editor, view) = Editor::open_with_view(context)?;
             list(&editor.read()?, &Logins::gather(editor.connection(), &view), context)
         }
