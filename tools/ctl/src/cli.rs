@@ -34,7 +34,7 @@ use haystack_wire::address::Address;
 use haystack_wire::database::Database;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::inspection::RANKING_MAX;
-use structopt::clap::{App, AppSettings, ArgGroup, ArgMatches, Error, ErrorKind, Shell};
+use structopt::clap::{App, AppSettings, ArgGroup, ArgMatches, ArgSettings, Error, ErrorKind, Shell};
 use structopt::{StructOpt, StructOptInternal as _};
 
 use crate::failure::Failure;
@@ -410,9 +410,13 @@ fn near_miss(error: &Error) -> String {
         _ => None,
     };
     let Some(word) = word else { return said.to_owned() };
-    let known: &[&str] = if word.starts_with('-') { &FLAGS } else { subcommands(said) };
+    let app = app();
+    let flags = flags(&app);
+    // clap adds `--help` only when it parses.
+    let flags = Vec::from_iter(flags.iter().map(String::as_str).chain(["--help"]));
+    let known = if word.starts_with('-') { flags.clone() } else { subcommands(&app, said) };
     let meant = match (word.as_str(), did_you_mean(word, known.iter().copied())) {
-        (flag, _) if FLAGS.contains(&flag) => ". It is an option of another command".to_owned(),
+        (flag, _) if flags.contains(&flag) => ". It is an option of another command".to_owned(),
         ("del", _) if known == *COMMANDS => ". Did you mean `delete`?".to_owned(),
         ("decr", _) if known == *COMMANDS => ". Did you mean `incr KEY -1`?".to_owned(),
         ("keys", _) if known == *COMMANDS => ". Did you mean `list`?".to_owned(),
@@ -432,78 +436,21 @@ fn near_miss(error: &Error) -> String {
 }
 
 /// The subcommands that are valid at the position of clap's error.
-fn subcommands(message: &str) -> &'static [&'static str] {
+fn subcommands<'a>(app: &'a App<'_, '_>, message: &str) -> Vec<&'a str> {
     let usage = message.lines().find_map(|line| line.trim().strip_prefix("haystackctl "));
-    match usage.and_then(|usage| usage.split(' ').next()) {
-        Some("cache") => &["add", "remove", "list"],
-        Some("config") => &["get", "set"],
-        Some("key") => &["new", "client", "rotate", "add", "use", "remove"],
-        Some("user") => &["add", "passwd", "revoke", "rights", "remove", "reset", "save", "list"],
-        Some("authority") => &["add", "use", "retire"],
-        Some("kubernetes") => &["init", "sidecar", "pre-stop"],
-        Some("upgrade") => &["finalize"],
-        Some("set") => &["replicas"],
-        _ => &COMMANDS,
-    }
+    let name = usage.and_then(|usage| usage.split(' ').next());
+    let command = app.p.subcommands.iter().find(|it| Some(it.get_name()) == name && it.p.has_subcommands());
+    command.map_or_else(|| COMMANDS.clone(), |it| it.p.subcommands.iter().map(App::get_name).collect())
 }
 
-/// The flags that can be suggested for a mistyped one.
-const FLAGS: [&str; 54] = [
-    "--connect",
-    "--key-file",
-    "--cluster",
-    "--timeout",
-    "--json",
-    "--help",
-    "--stale",
-    "--groups",
-    "--of",
-    "--follow",
-    "--from",
-    "--ready",
-    "--absent",
-    "--expect",
-    "--version",
-    "--rights",
-    "--ring",
-    "--yes",
-    "--abandon-old-data",
-    "--plan",
-    "--wait",
-    "--accept-data-loss",
-    "--accept-empty",
-    "--join",
-    "--dir",
-    "--in-memory",
-    "--format",
-    "--delimiter",
-    "--header",
-    "--no-header",
-    "--verify",
-    "--ttl",
-    "--prefix",
-    "--resume",
-    "--no-wait",
-    "--conflict-exit-code",
-    "--null",
-    "--duration",
-    "--rate",
-    "--history",
-    "--db",
-    "--overwrite",
-    "--password-file",
-    "--redis",
-    "--replace",
-    "--announce",
-    "--tls-cert",
-    "--tls-key",
-    "--tls-name",
-    "--scheduled",
-    "--policy",
-    "--cache",
-    "--zone",
-    "--metrics",
-];
+/// The long flags that the help of a command, or of those below it, lists.
+fn flags(command: &App<'_, '_>) -> Vec<String> {
+    let switches = command.p.flags.iter().map(|flag| (&flag.b, flag.s.long));
+    let options = command.p.opts.iter().map(|option| (&option.b, option.s.long));
+    let listed = switches.chain(options).filter(|(base, _)| !base.is_set(ArgSettings::Hidden));
+    let own = listed.filter_map(|(_, long)| Some(format!("--{}", long?)));
+    own.chain(command.p.subcommands.iter().flat_map(flags)).collect()
+}
 
 impl Command {
     /// Whether the command needs neither addresses nor a key.
