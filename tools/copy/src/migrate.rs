@@ -8,6 +8,7 @@ mod direction;
 mod encode;
 mod evictions;
 mod feed;
+mod flags;
 mod groups;
 mod history;
 mod keys;
@@ -25,7 +26,6 @@ mod transfer;
 mod url;
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use haystack_client::AdminTarget;
@@ -40,6 +40,7 @@ use crate::output;
 use crate::signals::has_stop_signal;
 use access::Access;
 pub use direction::Direction;
+pub use flags::Redis;
 use remote::Remote;
 pub use report::MigrationJson;
 use topology::Topology;
@@ -70,27 +71,6 @@ pub struct Migration {
     pub prefix: Option<OsString>,
     /// The other side.
     pub redis: Redis,
-}
-
-/// How to reach Redis.
-#[expect(missing_docs, reason = "each field is the flag of that name in docs/reference/cli.md")]
-pub struct Redis {
-    pub url: Option<String>,
-    pub host: Option<String>,
-    pub port: Option<u16>,
-    pub socket: Option<PathBuf>,
-    pub number: Option<u32>,
-    pub user: Option<String>,
-    pub password_file: Option<PathBuf>,
-    pub askpass: bool,
-    pub pass: Option<OsString>,
-    pub tls: bool,
-    pub cacert: Option<PathBuf>,
-    pub cacertdir: Option<PathBuf>,
-    pub cert: Option<PathBuf>,
-    pub key: Option<PathBuf>,
-    pub sni: Option<String>,
-    pub insecure: bool,
 }
 
 /// Copies and verifies, and prints a report even if it cannot finish.

@@ -37,7 +37,7 @@ pub(super) struct Access {
 
 impl Access {
     pub(super) fn new(direction: Direction, asked: &Redis, context: &Context) -> Result<Self, Failure> {
-        let mut url = match &asked.url {
+        let mut url = match asked.url.as_ref().or(asked.uri.as_ref()) {
             Some(text) => parse(direction, text)?,
             None => Url::default(),
         };

@@ -1,8 +1,8 @@
 //! Arguments of `import` and `export`.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 
+use haystack_copy::migrate::Redis;
 use haystack_wire::database::Database;
 use structopt::StructOpt;
 
@@ -63,68 +63,6 @@ pub(crate) struct Migration {
     pub(crate) redis: Redis,
 }
 
-/// How to reach Redis. The flags are those of `valkey-cli`.
-#[derive(Debug, StructOpt)]
-pub(crate) struct Redis {
-    #[structopt(
-        value_name = "URL",
-        required_unless_one = &["uri", "host", "port", "socket"],
-        help = "redis://[[USER:]PASSWORD@]HOST[:PORT][/DB], rediss:// for TLS, unix:///PATH[?db=DB], or HOST:PORT; \
-                without DB, all databases are copied"
-    )]
-    pub(crate) url: Option<String>,
-    #[structopt(short, long, hidden = true, conflicts_with = "url")]
-    pub(crate) uri: Option<String>,
-    /// Redis's host, instead of a URL; also -h HOST [default: 127.0.0.1]
-    #[structopt(long, value_name = "HOST", conflicts_with_all = &["url", "uri"])]
-    pub(crate) host: Option<String>,
-    /// Redis's port, instead of a URL [default: 6379]
-    #[structopt(short, long, value_name = "PORT", conflicts_with_all = &["url", "uri"])]
-    pub(crate) port: Option<u16>,
-    /// Redis's Unix socket
-    #[structopt(short, long, value_name = "PATH", parse(from_os_str))]
-    pub(crate) socket: Option<PathBuf>,
-    /// Redis's database [default: the URL's, or all]
-    #[structopt(short, value_name = "DB")]
-    pub(crate) number: Option<u32>,
-    // A Redis Cluster is detected without this flag.
-    #[structopt(short = "c", hidden = true)]
-    _cluster_mode: bool,
-    /// Redis user
-    #[structopt(long, value_name = "USER")]
-    pub(crate) user: Option<String>,
-    /// File whose first line is the password
-    #[structopt(long, value_name = "FILE", parse(from_os_str))]
-    pub(crate) password_file: Option<PathBuf>,
-    /// Ask for the password, or read it from standard input
-    #[structopt(long)]
-    pub(crate) askpass: bool,
-    /// The password, which other users of this host can then see
-    #[structopt(short = "a", long, value_name = "PASSWORD", allow_hyphen_values = true, parse(from_os_str))]
-    pub(crate) pass: Option<OsString>,
-    /// Use TLS; the next six options imply it
-    #[structopt(long)]
-    pub(crate) tls: bool,
-    /// Trust the certificates in this PEM file [default: the system's, or $SSL_CERT_FILE]
-    #[structopt(long, value_name = "FILE", parse(from_os_str))]
-    pub(crate) cacert: Option<PathBuf>,
-    /// Like --cacert, for all files in a directory
-    #[structopt(long, value_name = "DIR", parse(from_os_str))]
-    pub(crate) cacertdir: Option<PathBuf>,
-    /// Client certificate, as PEM
-    #[structopt(long, value_name = "FILE", parse(from_os_str))]
-    pub(crate) cert: Option<PathBuf>,
-    /// Private key of --cert, as PEM [default: in the same file]
-    #[structopt(long, value_name = "FILE", parse(from_os_str))]
-    pub(crate) key: Option<PathBuf>,
-    /// Server name to send, and to expect in the certificate [default: the host]
-    #[structopt(long, value_name = "HOST")]
-    pub(crate) sni: Option<String>,
-    /// Do not verify the server's certificate
-    #[structopt(long)]
-    pub(crate) insecure: bool,
-}
-
 /// Spells out `-h HOST`. Without a value, or in any other command, `-h` asks for help.
 pub(super) fn expand_host_flag(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut args = Vec::from_iter(args);
@@ -159,30 +97,7 @@ impl From<&Migration> for haystack_copy::migrate::Migration {
             yes: asked.yes,
             db: asked.db,
             prefix: asked.prefix.clone(),
-            redis: (&asked.redis).into(),
-        }
-    }
-}
-
-impl From<&Redis> for haystack_copy::migrate::Redis {
-    fn from(asked: &Redis) -> Self {
-        Self {
-            url: asked.url.as_ref().or(asked.uri.as_ref()).cloned(),
-            host: asked.host.clone(),
-            port: asked.port,
-            socket: asked.socket.clone(),
-            number: asked.number,
-            user: asked.user.clone(),
-            password_file: asked.password_file.clone(),
-            askpass: asked.askpass,
-            pass: asked.pass.clone(),
-            tls: asked.tls,
-            cacert: asked.cacert.clone(),
-            cacertdir: asked.cacertdir.clone(),
-            cert: asked.cert.clone(),
-            key: asked.key.clone(),
-            sni: asked.sni.clone(),
-            insecure: asked.insecure,
+            redis: asked.redis.clone(),
         }
     }
 }
