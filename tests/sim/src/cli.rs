@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use crate::check::Violation;
 use crate::features::names;
 use crate::{
-    AtMost, Drill, Options, Report, Schedule, Soak, Views, faults, membership, play_transcript, run, shrink,
-    soak, views, views_soak,
+    AtMost, Drill, Options, Report, Schedule, Soak, Views, faults, play_transcript, run, shrink, soak, views,
+    views_soak,
 };
 use structopt::StructOpt;
 use structopt::clap::AppSettings;
@@ -88,8 +88,6 @@ struct Cli {
 
 #[derive(Debug, StructOpt)]
 enum Part {
-    /// Measures failure detector and membership.
-    Membership(membership::Options),
     /// Runs new --combined seeds, and counts how often each pair of features was exercised.
     ///
     /// Flags restrict it to the combinations that have them. Ctrl-C stops early; a second Ctrl-C skips the summary.
@@ -176,12 +174,8 @@ pub fn main() -> ExitCode {
         eprintln!("haystack-sim: {problem}");
         ExitCode::from(2)
     };
-    match &cli.part {
-        Some(Part::Membership(options)) => {
-            return membership::tables(options).map_or_else(usage, |()| ExitCode::SUCCESS);
-        }
-        Some(Part::Soak(command)) => return command.pass().map_or_else(usage, ExitCode::from),
-        None => {}
+    if let Some(Part::Soak(command)) = &cli.part {
+        return command.pass().map_or_else(usage, ExitCode::from);
     }
     let options = match cli.options() {
         Ok(options) => options,

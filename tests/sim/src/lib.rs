@@ -19,7 +19,8 @@ mod features;
 mod harness;
 mod history;
 mod lab;
-pub mod membership;
+#[cfg(test)]
+mod membership;
 mod monitor;
 mod operations;
 mod pairs;

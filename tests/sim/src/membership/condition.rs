@@ -6,7 +6,7 @@ use haystack_kit::{Bursts, Faults};
 
 /// A network or process fault that is active throughout a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Condition {
+pub(crate) enum Condition {
     /// Independent datagram loss, in parts per million.
     Loss(u32),
     /// Burst loss (Gilbert-Elliott): on average every 5 s, each one-way link drops 90 % for 0.25 s, or 4.3 % overall.
@@ -18,29 +18,6 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// The conditions that the table shows.
-    pub const ALL: [Self; 9] = [
-        Self::Loss(0),
-        Self::Loss(10_000),
-        Self::Loss(50_000),
-        Self::Loss(100_000),
-        Self::Loss(200_000),
-        Self::Loss(300_000),
-        Self::Bursts,
-        Self::OneWayCuts,
-        Self::Pauses,
-    ];
-
-    /// The condition's name in the table and on the command line.
-    pub fn name(self) -> String {
-        match self {
-            Self::Loss(ppm) => format!("loss-{}", ppm / 10_000),
-            Self::Bursts => "bursts".to_owned(),
-            Self::OneWayCuts => "one-way".to_owned(),
-            Self::Pauses => "pauses".to_owned(),
-        }
-    }
-
     /// The network settings for this condition: its packet loss, and the delays of a loaded local network.
     pub(super) fn faults(self) -> Faults {
         let bursts = Some(Bursts::Timed(Duration::from_secs(5), Duration::from_millis(250)));

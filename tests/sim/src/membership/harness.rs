@@ -212,7 +212,6 @@ fn crash<P: Protocol>(sim: &mut Sim<Node<P>>) {
     sim.schedule(Duration::from_nanos(OUTAGE + calm), crash);
     if sim.is_running(host) {
         sim.crash(host);
-        sim.shared.outcome.crashes += 1;
         sim.shared.hosts[host].crashed = Some(sim.now.as_nanos());
         sim.shared.hosts[host].noticed = false;
         sim.schedule(Duration::from_nanos(OUTAGE), move |sim| restart(sim, host));

@@ -2,7 +2,7 @@
 
 /// Durations, in nanoseconds.
 #[derive(Clone, Debug, Default)]
-pub struct Samples(Vec<u64>);
+pub(crate) struct Samples(Vec<u64>);
 
 impl Samples {
     pub(super) fn add(&mut self, span: u64) {
@@ -10,17 +10,12 @@ impl Samples {
     }
 
     /// The number of samples.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are no samples.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// The nearest-rank percentile in seconds, or `None` without samples.
-    pub fn percentile(&self, percent: usize) -> Option<f64> {
+    pub(crate) fn percentile(&self, percent: usize) -> Option<f64> {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
         let at = (sorted.len() * percent).div_ceil(100).max(1) - 1;
@@ -30,59 +25,47 @@ impl Samples {
 
 /// The measurements of one run.
 #[derive(Clone, Debug, Default)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// Simulated seconds that were measured.
-    pub seconds: f64,
+    pub(crate) seconds: f64,
     /// The cluster size.
-    pub nodes: usize,
-    /// The number of injected crashes.
-    pub crashes: u64,
+    pub(crate) nodes: usize,
     /// The time from a crash until each node suspects it.
-    pub suspected: Samples,
+    pub(crate) suspected: Samples,
     /// The time from a crash until the first node suspects it.
-    pub first: Samples,
+    pub(crate) first: Samples,
     /// The time from a crash until each node declares the peer dead.
-    pub dead: Samples,
+    pub(crate) dead: Samples,
     /// Crashed processes that some node did not suspect (failure detector) or did not believe to be dead (gossip)
     /// before the host returned.
-    pub missed: u64,
+    pub(crate) missed: u64,
     /// Suspicions of live processes, counted per suspecting node.
-    pub false_suspicions: u64,
+    pub(crate) false_suspicions: u64,
     /// False suspicions in the last quarter of the run, when timeouts have adapted.
-    pub late_suspicions: u64,
+    pub(crate) late_suspicions: u64,
     /// Live processes declared dead, counted per declaring node.
-    pub false_deaths: u64,
+    pub(crate) false_deaths: u64,
     /// The first few false deaths: time in seconds, declaring host and affected host.
-    pub deaths: Vec<(f64, usize, usize)>,
+    pub(crate) deaths: Vec<(f64, usize, usize)>,
     /// The time from a one-way cut until the sender detects it.
-    pub one_way: Samples,
+    pub(crate) one_way: Samples,
     /// One-way cuts that were reported falsely, for example during a loss burst.
-    pub false_one_way: u64,
+    pub(crate) false_one_way: u64,
     /// Reported conflicts of names or IDs. Any such report is false.
-    pub conflicts: u64,
+    pub(crate) conflicts: u64,
     /// Messages sent, by all nodes.
-    pub messages: u64,
+    pub(crate) messages: u64,
     /// Bytes sent, by all nodes, IP and UDP headers included.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Messages sent by the busiest node.
-    pub busiest: u64,
+    pub(crate) busiest: u64,
     /// Seconds from the first start until every node knew every other (SWIM only).
-    pub converged: f64,
+    pub(crate) converged: f64,
 }
 
 impl Outcome {
-    /// Node-hours that were measured.
-    pub fn node_hours(&self) -> f64 {
-        self.nodes as f64 * self.seconds / 3_600.0
-    }
-
-    /// Converts a count to a rate per node-hour.
-    pub fn per_node_hour(&self, count: u64) -> f64 {
-        count as f64 / self.node_hours()
-    }
-
     /// Converts a count to a rate per node and second.
-    pub fn per_node_second(&self, count: u64) -> f64 {
+    pub(crate) fn per_node_second(&self, count: u64) -> f64 {
         count as f64 / self.nodes as f64 / self.seconds
     }
 }
