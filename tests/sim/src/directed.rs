@@ -372,11 +372,6 @@ table! {
 }
 
 impl Schedule {
-    /// Looks up a schedule by name.
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|schedule| schedule.name == name)
-    }
-
     /// Runs the schedule, and returns the first violation.
     pub fn play(&self, mutations: Mutations) -> Option<Violation> {
         crate::run::guarded(self.name, || (self.play)(mutations))

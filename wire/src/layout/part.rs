@@ -82,11 +82,6 @@ impl Part {
         self.offset == 0 && self.is_last
     }
 
-    /// Whether the part has rows of consumer groups.
-    pub fn has_groups(&self) -> bool {
-        self.kind == Type::Stream && self.rows.iter().any(|row| group_record(row).is_some())
-    }
-
     /// The offset of the next part.
     pub const fn end(&self) -> u64 {
         self.offset + self.rows.len() as u64

@@ -113,14 +113,6 @@ impl<'a> AckRanges<'a> {
     }
 }
 
-impl<'a> IntoIterator for AckRanges<'a> {
-    type Item = RangeInclusive<u64>;
-    type IntoIter = AckRangesIter<'a>;
-    fn into_iter(self) -> AckRangesIter<'a> {
-        self.iter()
-    }
-}
-
 /// Walks the ranges of an ACK.
 #[derive(Clone, Debug)]
 pub struct AckRangesIter<'a> {

@@ -81,7 +81,7 @@ fn acks_match_golden_bytes() {
     assert_eq!(frame.encoded_len(), out.len());
     let Frame::Ack { largest: 100, delay_us: 0x4000, ranges } = frame.clone() else { panic!("{frame:?}") };
     assert_eq!(ranges.count(), 3);
-    assert_eq!(ranges.into_iter().collect::<Vec<_>>(), [90..=100, 70..=80, 0..=0]);
+    assert_eq!(ranges.iter().collect::<Vec<_>>(), [90..=100, 70..=80, 0..=0]);
     let mut again = Vec::new();
     frame.encode(&mut again);
     assert_eq!(again, out);
