@@ -4,13 +4,28 @@ use std::num::NonZero;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use crate::{Coverage, Feature, Features, Options, Profile, Schedule, first_seeds, run, views_soak};
+use crate::{Coverage, Feature, Features, Options, Profile, Schedule, Soak, first_seeds, run, views_soak};
+
+#[track_caller]
+fn passing_seeds(count: u64, options: &Options) -> Soak {
+    let soak = first_seeds(count, options);
+    assert!(soak.violations.is_empty(), "{:?}", soak.violations);
+    soak
+}
+
+/// Runs workloads in memory, and on disks under churn. Returns the states that they have reached.
+fn in_both_modes(workloads: &Options) -> Coverage {
+    let memory = Options { twice: true, ..workloads.clone() };
+    let durable = Options { durable: true, profile: Profile::Churn, ..workloads.clone() };
+    let mut reached = passing_seeds(3, &memory).coverage;
+    reached.merge(&passing_seeds(3, &durable).coverage);
+    reached
+}
 
 #[test]
 #[ignore = "tests/run simulations"]
 fn safety_and_liveness_hold_under_random_faults() {
-    let soak = first_seeds(8, &Options::default());
-    assert!(soak.violations.is_empty(), "{:?}", soak.violations);
+    let soak = passing_seeds(8, &Options::default());
     assert_eq!(soak.seeds, 8);
     assert!(soak.ops.0 > 5_000, "too few operations were answered: {:?}", soak.ops);
     for name in ["enabled", "disabled", "lengthened", "shortened"] {
@@ -21,8 +36,7 @@ fn safety_and_liveness_hold_under_random_faults() {
 #[test]
 #[ignore = "tests/run simulations"]
 fn same_seed_gives_the_same_trace() {
-    let soak = first_seeds(2, &Options { twice: true, ..Options::default() });
-    assert!(soak.violations.is_empty(), "{:?}", soak.violations);
+    passing_seeds(2, &Options { twice: true, ..Options::default() });
     let trace = |seed| run(seed, &Options::default()).trace;
     assert_ne!(trace(1), trace(2), "different seeds must give different traces");
 }
@@ -31,30 +45,21 @@ fn same_seed_gives_the_same_trace() {
 #[ignore = "tests/run simulations"]
 fn safety_and_liveness_hold_under_rapid_leader_changes() {
     let options = Options { profile: Profile::Storm, ..Options::default() };
-    let soak = first_seeds(2, &options);
-    assert!(soak.violations.is_empty(), "{:?}", soak.violations);
+    passing_seeds(2, &options);
 }
 
 #[test]
 #[ignore = "tests/run simulations"]
 fn safety_and_liveness_hold_under_membership_churn() {
     let options = Options { profile: Profile::Churn, ..Options::default() };
-    let soak = first_seeds(4, &options);
-    assert!(soak.violations.is_empty(), "{:?}", soak.violations);
+    let soak = passing_seeds(4, &options);
     assert!(soak.coverage.get("plans.done", "repair") > 0, "nothing was repaired");
 }
 
 #[test]
 #[ignore = "tests/run simulations"]
 fn expiry_transaction_watch_and_lock_workloads_pass_their_checks_under_faults() {
-    let memory = Options { operations: true, twice: true, ..Options::default() };
-    let durable = Options { operations: true, durable: true, profile: Profile::Churn, ..Options::default() };
-    let mut reached = Coverage::default();
-    for options in [memory, durable] {
-        let soak = first_seeds(3, &options);
-        assert!(soak.violations.is_empty(), "{:?}", soak.violations);
-        reached.merge(&soak.coverage);
-    }
+    let reached = in_both_modes(&Options { operations: true, ..Options::default() });
     for name in [
         "settled",
         "keys_expired",
@@ -75,14 +80,7 @@ fn expiry_transaction_watch_and_lock_workloads_pass_their_checks_under_faults() 
 #[test]
 #[ignore = "tests/run simulations"]
 fn redis_gateway_workloads_pass_their_checks_under_faults() {
-    let memory = Options { redis: true, twice: true, ..Options::default() };
-    let durable = Options { redis: true, durable: true, profile: Profile::Churn, ..Options::default() };
-    let mut reached = Coverage::default();
-    for options in [memory, durable] {
-        let soak = first_seeds(3, &options);
-        assert!(soak.violations.is_empty(), "{:?}", soak.violations);
-        reached.merge(&soak.coverage);
-    }
+    let reached = in_both_modes(&Options { redis: true, ..Options::default() });
     for name in [
         "settled",
         "unavailable",
@@ -126,8 +124,7 @@ fn consumer_groups_lose_no_job_under_faults() {
     let others = crate::redis_workloads().filter(|name| *name != "groups");
     let redis = true;
     let without = others.map(Into::into).collect();
-    let soak = first_seeds(3, &Options { redis, durable: true, without, ..Options::default() });
-    assert!(soak.violations.is_empty(), "{:?}", soak.violations);
+    let soak = passing_seeds(3, &Options { redis, durable: true, without, ..Options::default() });
     for name in ["entries_delivered", "entries_redelivered"] {
         assert!(soak.coverage.get("redis", name) > 0, "never reached: {name}");
     }
@@ -136,8 +133,7 @@ fn consumer_groups_lose_no_job_under_faults() {
 #[test]
 #[ignore = "tests/run simulations"]
 fn safety_holds_at_the_memory_limit() {
-    let soak = first_seeds(3, &Options { profile: Profile::Memory, ..Options::default() });
-    assert!(soak.violations.is_empty(), "{:?}", soak.violations);
+    let soak = passing_seeds(3, &Options { profile: Profile::Memory, ..Options::default() });
     assert!(soak.coverage.get("node", "writes_refused_full") > 0, "no limit was reached");
 }
 
@@ -145,8 +141,7 @@ fn safety_holds_at_the_memory_limit() {
 #[ignore = "tests/run simulations"]
 fn initial_members_bootstrap_exactly_one_cluster_under_faults() {
     let options = Options { profile: Profile::Founding, ..Options::default() };
-    let soak = first_seeds(100, &options);
-    assert!(soak.violations.is_empty(), "{:?}", soak.violations);
+    passing_seeds(100, &options);
 }
 
 #[test]

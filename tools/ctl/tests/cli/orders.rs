@@ -9,7 +9,7 @@ use std::net::UdpSocket;
 use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 
-use cluster::{Cluster, node};
+use cluster::Cluster;
 use haystack_fake::{Daemon, Script};
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::level::Level;
@@ -17,6 +17,8 @@ use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::plan::{Order, PlanId, Settings};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
+
+use crate::fixtures::node;
 
 fn start<S: Script>(node: NodeId, script: Arc<Mutex<S>>) -> Daemon<S> {
     Daemon::start(UdpSocket::bind("127.0.0.1:0").unwrap(), haystack_fake::config(node), script)

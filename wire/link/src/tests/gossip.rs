@@ -25,9 +25,7 @@ fn gossip(sim: &mut LinkSim, from: usize, to: usize, message: &[u8]) {
 fn gossip_reaches_a_process_without_a_link_and_names_its_sender() {
     for sealed in [false, true] {
         let mut sim = LinkSim::new(1, sealed);
-        let setup = sim.peer();
-        sim.add(setup.clone());
-        sim.add(setup);
+        sim.add_peers(2);
         gossip(&mut sim, 0, 1, b"who is there?");
         assert_eq!(heard(&sim, 1), [(sim.hosts[0].end, Bytes::from_static(b"who is there?"))]);
         assert_eq!(sim.hosts[1].links, []);
@@ -57,9 +55,7 @@ fn gossip_with_foreign_key_or_from_clients_is_dropped() {
 #[test]
 fn gossip_of_maximum_size_fits_1200_bytes_and_one_more_byte_is_rejected() {
     let mut sim = LinkSim::new(4, true);
-    let setup = sim.peer();
-    sim.add(setup.clone());
-    sim.add(setup);
+    sim.add_peers(2);
     let addr = sim.hosts[1].addr;
     let long = vec![7; GOSSIP_MAX_BYTES + 1];
     assert_eq!(sim.hosts[0].endpoint.send_gossip(addr, None, &long), Err(SendError::TooLong));
@@ -74,9 +70,7 @@ fn gossip_of_maximum_size_fits_1200_bytes_and_one_more_byte_is_rejected() {
 #[test]
 fn unpolled_gossip_queue_is_bounded() {
     let mut sim = LinkSim::new(5, false);
-    let setup = sim.peer();
-    sim.add(setup.clone());
-    sim.add(setup);
+    sim.add_peers(2);
     sim.hosts[1].fetching = false;
     for _ in 0..GOSSIP_WAITING / 8 + 1 {
         for _ in 0..8 {

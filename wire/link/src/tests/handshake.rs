@@ -29,9 +29,7 @@ fn transcript(sim: &LinkSim) -> Vec<String> {
 
 fn two(seed: u64, sealed: bool) -> LinkSim {
     let mut sim = LinkSim::new(seed, sealed);
-    let setup = sim.peer();
-    sim.add(setup.clone());
-    sim.add(setup);
+    sim.add_peers(2);
     sim.record = Some(Vec::new());
     sim
 }
@@ -199,10 +197,8 @@ fn process_declared_dead_cannot_reconnect() {
 #[test]
 fn client_claiming_a_peer_id_gets_none_of_its_messages() {
     let mut sim = LinkSim::new(12, true);
-    let peer = sim.peer();
     let client = sim.client();
-    sim.add(peer.clone());
-    sim.add(peer);
+    sim.add_peers(2);
     let victim = sim.hosts[1].end;
     for boot in [1, u64::MAX >> 4] {
         let impostor = sim.add_as(client.clone(), LinkEnd { boot: Boot(boot), ..victim });
@@ -219,10 +215,8 @@ fn client_claiming_a_peer_id_gets_none_of_its_messages() {
 fn client_claiming_a_peer_identity_cannot_lock_the_peer_out() {
     for order in ["the client first", "the peer first", "the client before the peer's third leg"] {
         let mut sim = LinkSim::new(13, true);
-        let peer = sim.peer();
         let client = sim.client();
-        sim.add(peer.clone());
-        sim.add(peer);
+        sim.add_peers(2);
         let victim = sim.hosts[1].end;
         let impostor = sim.add_as(client, victim);
         let (first, second) = if order == "the client first" { (impostor, 1) } else { (1, impostor) };
@@ -242,10 +236,8 @@ fn client_claiming_a_peer_identity_cannot_lock_the_peer_out() {
 #[test]
 fn idle_client_link_ends_and_is_redialled() {
     let mut sim = LinkSim::new(11, true);
-    let peer = sim.peer();
-    let client = sim.client();
-    sim.add(peer);
-    sim.add(client);
+    sim.add(sim.peer());
+    sim.add(sim.client());
     sim.connect(1, 0);
     sim.run_until(SECOND, "up", |sim| sim.link(0, 1).is_some());
     let LinkEvent::Up { role, .. } = sim.hosts[0].events[0] else { panic!("no Up") };
@@ -267,10 +259,8 @@ fn idle_client_link_ends_and_is_redialled() {
 fn session_is_replaced_after_a_lost_close_frame_and_both_ends_report_down() {
     for sealed in [false, true] {
         let mut sim = LinkSim::new(12, sealed);
-        let peer = sim.peer();
-        let client = sim.client();
-        sim.add(peer);
-        sim.add(client);
+        sim.add(sim.peer());
+        sim.add(sim.client());
         sim.connect(1, 0);
         sim.run_until(SECOND, "up", |sim| sim.link(0, 1).is_some());
         sim.send(1, 0, Class::Client, 50).unwrap();

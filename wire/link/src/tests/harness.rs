@@ -211,6 +211,12 @@ impl LinkSim {
         self.add_at(setup, format!("10.0.0.{}:7400", at + 1).parse().unwrap())
     }
 
+    pub(super) fn add_peers(&mut self, count: usize) {
+        for _ in 0..count {
+            self.add(self.peer());
+        }
+    }
+
     pub(super) fn add_at(&mut self, setup: Setup, addr: SocketAddr) -> usize {
         let role = setup.role;
         let (endpoint, end) = self.endpoint(setup);
@@ -452,9 +458,7 @@ impl LinkSim {
     pub(super) fn pair_at(seed: u64, sealed: bool, delay: Duration) -> Self {
         let mut sim = Self::new(seed, sealed);
         sim.network.faults.delay = delay;
-        let setup = sim.peer();
-        sim.add(setup.clone());
-        sim.add(setup);
+        sim.add_peers(2);
         sim.connect(0, 1);
         sim.run_until(SECOND, "up", |sim| sim.link(0, 1).is_some() && sim.link(1, 0).is_some());
         sim.run(SECOND);

@@ -192,9 +192,7 @@ fn handshakes_that_replace_each_other_leave_no_timers_behind() {
 fn replayed_datagrams_neither_redeliver_messages_nor_replace_the_session() {
     for sealed in [false, true] {
         let mut sim = LinkSim::new(3, sealed);
-        let setup = sim.peer();
-        sim.add(setup.clone());
-        sim.add(setup);
+        sim.add_peers(2);
         sim.record = Some(Vec::new());
         sim.connect(0, 1);
         sim.run(SECOND);
@@ -471,9 +469,7 @@ fn protocol_violation_ends_the_session_and_a_new_one_is_established() {
 fn endpoint_survives_arbitrary_datagrams() {
     for sealed in [false, true] {
         let mut sim = LinkSim::new(20, sealed);
-        let setup = sim.peer();
-        sim.add(setup.clone());
-        sim.add(setup);
+        sim.add_peers(2);
         sim.record = Some(Vec::new());
         sim.connect(0, 1);
         for class in Class::ALL {

@@ -69,10 +69,7 @@ fn storm(seed: u64, sealed: bool) -> u64 {
 }
 
 fn storm_in(mut sim: LinkSim, seed: u64) -> u64 {
-    let setup = sim.peer();
-    for _ in 0..3 {
-        sim.add(setup.clone());
-    }
+    sim.add_peers(3);
     sim.network.faults = random_faults(&mut sim.rng);
     for (a, b) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
         sim.connect(a, b);
@@ -216,9 +213,7 @@ fn messages_stay_in_their_session_across_restarts_and_closes_sealed() {
 fn pl2_holds_across_a_reconnection_after_an_unconfirmed_session() {
     for (seed, dialer) in [(0, 0), (1, 0), (2, 1), (3, 1)] {
         let mut sim = LinkSim::new(seed, seed % 2 == 0);
-        let setup = sim.peer();
-        sim.add(setup.clone());
-        sim.add(setup);
+        sim.add_peers(2);
         let addrs = [sim.hosts[0].addr, sim.hosts[1].addr];
         sim.connect(0, 1);
         sim.run_until(SECOND, "up here", |sim| sim.link(0, 1).is_some());
@@ -248,9 +243,7 @@ fn pl2_holds_across_a_reconnection_after_an_unconfirmed_session() {
 fn undetected_simultaneous_open_yields_one_session_and_reports_any_loss() {
     for seed in 4000..4000 + scaled(60) {
         let mut sim = LinkSim::new(seed, seed % 2 == 0);
-        let setup = sim.peer();
-        sim.add(setup.clone());
-        sim.add(setup);
+        sim.add_peers(2);
         let now = sim.now;
         for (host, alias) in [(0, "10.1.0.1:7400"), (1, "10.1.0.2:7400")] {
             let alias = alias.parse().unwrap();
@@ -305,9 +298,7 @@ fn peer_link_survives_a_day_of_silence() {
 /// Two hosts with two addresses each, connected by two separate paths.
 fn two_ways(seed: u64) -> (LinkSim, [SocketAddr; 2], [SocketAddr; 2]) {
     let mut sim = LinkSim::new(seed, true);
-    let setup = sim.peer();
-    sim.add(setup.clone());
-    sim.add(setup);
+    sim.add_peers(2);
     let here = sim.hosts[0].addr;
     let there = sim.hosts[1].addr;
     let other_here = "10.1.0.1:7400".parse().unwrap();

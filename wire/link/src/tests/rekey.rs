@@ -37,10 +37,7 @@ fn give(sim: &mut LinkSim, text: &str) {
 fn mesh(seed: u64, loss: f64) -> LinkSim {
     let mut sim = LinkSim::new(seed, true);
     sim.network.faults.loss = loss;
-    let setup = sim.peer();
-    for _ in 0..HOSTS {
-        sim.add(setup.clone());
-    }
+    sim.add_peers(HOSTS);
     // Each link is dialled from one end only.
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {
         sim.connect(from, to);
@@ -90,10 +87,8 @@ fn key_rotation_under_load_preserves_all_sessions() {
 #[test]
 fn removing_a_key_closes_client_links_that_use_it() {
     let mut sim = LinkSim::new(1, true);
-    let peer = sim.peer();
-    let client = sim.client();
-    sim.add(peer);
-    sim.add(client);
+    sim.add(sim.peer());
+    sim.add(sim.client());
     sim.connect(1, 0);
     sim.run_until(SECOND, "up", |sim| sim.is_established(0, 1));
     let new = new_cluster_key([9; 32]);
@@ -113,10 +108,8 @@ fn removing_a_key_closes_client_links_that_use_it() {
 #[test]
 fn removing_a_key_drops_its_half_open_handshakes() {
     let mut sim = LinkSim::new(2, true);
-    let peer = sim.peer();
-    let client = sim.client();
-    sim.add(peer);
-    sim.add(client);
+    sim.add(sim.peer());
+    sim.add(sim.client());
     sim.connect(1, 0);
     sim.run_until(SECOND, "a handshake that lacks its third leg", |sim| sim.stats(0).half_open == 1);
     let new = KeyRing::from_file_text(&new_cluster_key([9; 32])).unwrap();

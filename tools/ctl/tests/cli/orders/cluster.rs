@@ -3,25 +3,22 @@
 use std::net::SocketAddr;
 
 use haystack_fake::Script;
-use haystack_wire::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
+use haystack_wire::ids::{GroupId, HistoryId, NodeId, Slot, ViewId};
 use haystack_wire::level::Level;
 use haystack_wire::message::admin::{
-    AdminReply, AdminRequest, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
+    AdminReply, AdminRequest, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, Status,
 };
 use haystack_wire::message::details::{Details, NodeDetails};
-use haystack_wire::message::directory::{NodeState, Partition, Standing};
+use haystack_wire::message::directory::{NodeState, Partition};
 use haystack_wire::message::maintenance::Condition;
-use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Order, Plan, PlanId, PlanStatus, Plans, Purpose, Settings};
 use haystack_wire::message::shared::Change;
 use haystack_wire::message::{ClientMessage, ServerMessage};
 
+use crate::fixtures::{self, node};
+
 /// The size of each partition.
 const BYTES: u64 = 400 << 20;
-
-pub(crate) fn node(number: u8) -> NodeId {
-    NodeId([number; 16])
-}
 
 /// A cluster of four nodes. Three of them hold the replicas of the directory and of two partitions.
 pub(crate) struct Cluster {
@@ -43,68 +40,30 @@ pub(crate) struct Cluster {
     next: u64,
 }
 
-fn report(group: u32, leader: u8, live: u32) -> ReplicaReport {
-    ReplicaReport {
-        group: GroupId(group),
-        history: HistoryId(0),
-        view: ViewId(0),
-        accepted: Ballot { n: 1, priority: 0, node: node(leader) },
-        leader: Some(Ballot { n: 1, priority: 0, node: node(leader) }),
-        live,
-        len: LogIndex(10),
-        decided: LogIndex(10),
-        applied: LogIndex(10),
-        keys: 5,
-        bytes: BYTES,
-        sessions: 0,
-        stuck: false,
-    }
-}
-
 fn group(number: u32, slots: Option<(u16, u16)>, replicas: &[NodeId]) -> GroupStatus {
     let leader = replicas[0].0[0];
-    let one = |node: &NodeId| ReplicaStatus {
-        node: *node,
-        report: Some(report(number, leader, replicas.len() as u32)),
+    let report = ReplicaReport {
+        live: replicas.len() as u32,
+        bytes: BYTES,
+        sessions: 0,
+        ..fixtures::report(number, leader)
     };
-    GroupStatus {
-        group: GroupId(number),
-        slots: slots.map(|(first, last)| SlotRange { first: Slot(first), last: Slot(last) }),
-        history: HistoryId(0),
-        view: ViewId(0),
-        leader: Some(Ballot { n: 1, priority: 0, node: node(leader) }),
-        replicas: replicas.iter().map(one).collect(),
-    }
+    let one = |node: &NodeId| ReplicaStatus { node: *node, report: Some(report) };
+    GroupStatus { replicas: replicas.iter().map(one).collect(), ..fixtures::group(number, leader, slots) }
 }
 
 impl Cluster {
     pub(crate) fn new() -> Self {
+        let healthy = fixtures::status_of(1);
         let nodes = (1..=4).map(|number| NodeStatus {
             node: Some(node(number)),
             name: format!("n{number}"),
             addr: SocketAddr::from(([127, 0, 0, number], 7400)),
-            up: true,
-            standing: Some(Standing::Member),
-            state: Some(NodeState::Up),
-            member: Some(MemberState::Alive),
-            reported: true,
-            zone: String::new(),
-            host: String::new(),
-            rtt_us: 250,
             loss_ppm: 0,
+            ..healthy.nodes[0].clone()
         });
         let three = [1, 2, 3].map(node);
         let status = Status {
-            node: node(1),
-            name: "n1".to_owned(),
-            version: "0.1.0".to_owned(),
-            standing: Standing::Member,
-            waits_for: String::new(),
-            cluster: Some(ClusterId([9; 16])),
-            history: HistoryId(0),
-            epoch: Epoch(1),
-            degree: 3,
-            coordinator: Some(Ballot { n: 1, priority: 0, node: node(1) }),
             founders: Vec::new(),
             nodes: nodes.collect(),
             groups: vec![
@@ -113,6 +72,7 @@ impl Cluster {
                 group(2, Some((8192, 16383)), &three),
             ],
             counters: Vec::new(),
+            ..healthy
         };
         Self {
             status,
