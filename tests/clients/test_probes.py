@@ -8,7 +8,7 @@ import redis
 from daemons import HAYSTACKD, HOST, Cluster, run, until
 from go_redis import Connection, code
 
-RULES = Path(__file__).parents[2] / "systemd/alerts.yml"
+RULES = Path(__file__).parents[2] / "tools/chart/files/alerts.yml"
 PROBES = """
     ping; hello; hello 4; echo tracer; select 0; readonly; role; time; lastsave; wait 0 0; waitaof 0 0 0; acl whoami;
     sentinel masters; sentinel get-master-addr-by-name mymaster; cluster nodes; cluster info; cluster slots;

@@ -1,5 +1,5 @@
 # For `promtool test rules`. Each case has a healthy and a faulty cluster, and only the faulty one may fire.
-rule_files: [../../systemd/alerts.yml]
+rule_files: [../../tools/chart/files/alerts.yml]
 tests:
   - interval: 1m
     input_series:

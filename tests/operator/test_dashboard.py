@@ -15,8 +15,8 @@ import redis
 
 from daemons import HOST, PATIENCE, SLOW_POLL, Cluster, background, reserve_ports, run, until
 
-SYSTEMD = Path(__file__).parents[2] / "systemd"
-DASHBOARD = json.loads((SYSTEMD / "dashboard.json").read_text())
+MONITORING = Path(__file__).parents[2] / "tools/chart/files"
+DASHBOARD = json.loads((MONITORING / "dashboard.json").read_text())
 QUERIES = {
     (panel["title"], target["refId"]): target for panel in DASHBOARD["panels"] for target in panel.get("targets", [])
 }
@@ -76,7 +76,7 @@ def monitored_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prom
         ]
         config = {
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-            "rule_files": [str(SYSTEMD / "alerts.yml")],
+            "rule_files": [str(MONITORING / "alerts.yml")],
             "scrape_configs": scrape_configs,
         }
         (directory / "prometheus.yml").write_text(json.dumps(config))

@@ -8,7 +8,7 @@ import pytest
 from daemons import HAYSTACKCTL, HAYSTACKD, Cluster, certificate, run, until
 
 HERE = Path(__file__).parent
-RULES = (HERE / "../../systemd/alerts.yml").read_text()
+RULES = (HERE / "../../tools/chart/files/alerts.yml").read_text()
 
 
 def test_every_alert_fires_and_has_a_section():
@@ -35,7 +35,7 @@ def test_the_alerts_are_the_same_if_target_labels_collide_with_ours(tmp_path, ta
 
     cases = re.sub(r"series: '\w+\{[^}]*", scrape, (HERE / "alerts.test.yml").read_text())
     (tmp_path / "alerts.yml").write_text(RULES)
-    (tmp_path / "cases.yml").write_text(cases.replace("../../systemd/", ""))
+    (tmp_path / "cases.yml").write_text(cases.replace("../../tools/chart/files/", ""))
     run("promtool", "test", "rules", tmp_path / "cases.yml")
 
 
