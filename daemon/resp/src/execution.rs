@@ -5,7 +5,6 @@ pub(crate) mod backend;
 mod bulk_wait;
 pub(crate) mod census;
 mod chain;
-mod claim_pages;
 pub(crate) mod contact;
 pub(crate) mod cursors;
 pub(crate) mod executor;

@@ -1,7 +1,6 @@
 //! Reads whole keys of any type and size, in bounded memory.
 
 pub(crate) mod frozen;
-pub(crate) mod pages;
 pub mod reader;
 pub(crate) mod spool;
 

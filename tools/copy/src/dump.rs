@@ -4,7 +4,8 @@
 
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 
-use haystack_client::{Entry, Error, ListOptions, SlotRange, Version};
+use haystack_client::core::data::cursor::{After, Cursor};
+use haystack_client::{Entry, Error, ListOptions, PartitionMap, SlotRange, Version};
 use haystack_wire::claims::claims_prefix;
 use haystack_wire::database::Database;
 use haystack_wire::internal::{claimed_queue, is_listed};
@@ -13,7 +14,7 @@ use haystack_wire::message::data::{Item, Listed, TypedEntry};
 
 use super::collections::reader::ReadError;
 use super::lines::{self, DumpWriter, Naming, Record};
-use super::walk::{Page, Pages, Walk, slots_of};
+use super::walk::{Page, Pages};
 use crate::clock::now;
 use crate::context::{Context, say, warn_of_glob};
 use crate::failure::{Exit, Failure};
@@ -39,7 +40,7 @@ pub fn dump(context: &Context) -> Result<Exit, Failure> {
     if context.requirement.level().is_some_and(Level::may_hide_keys) {
         output.writer.naming = Naming::Verbatim;
     }
-    let ended = write_all(&slots_of(&map), &mut connection, output, &mut tally, |tally| {
+    let ended = write_all(map, &mut connection, output, &mut tally, |tally| {
         if let Some(bar) = meter.as_ref().and_then(Meter::bar) {
             bar.set_message(format!("{} keys from {} partitions", tally.keys, tally.parts));
         }
@@ -182,20 +183,34 @@ impl From<io::Error> for Ended {
 
 /// Writes the pages of all partitions.
 fn write_all(
-    parts: &[SlotRange],
+    mut map: PartitionMap,
     pages: &mut impl Pages,
     mut output: Output<impl Write>,
     tally: &mut Tally,
     mut progress: impl FnMut(&Tally),
 ) -> Result<(), Ended> {
-    let mut walk = Walk::new(parts);
-    while let Some((slots, page)) = walk.next(pages).map_err(|(slots, error)| Ended::Cluster(slots, error))? {
-        let is_last = !page.more;
+    let mut cursor = Cursor::<After>::of(&map);
+    while let Some(range) = cursor.take_due(&map) {
+        let tag = range.tag();
+        let slots = range.slots();
+        let failed = |error| Ended::Cluster(slots, error);
+        if slots != range.partition() {
+            let text = "a recovery merged its slots into a larger partition: run the command again";
+            return Err(failed(Error::Protocol(text.into())));
+        }
+        let listed = range.read(pages.list(range)).map_err(failed)?;
+        let mut page = Page::default();
+        listed.entries.into_iter().for_each(|entry| page.push(entry));
         output.write_page(pages, page, tally).map_err(|error| match error {
-            ReadError::Cluster(error) => Ended::Cluster(slots, error),
+            ReadError::Cluster(error) => failed(error),
             ReadError::Output(error) => error.into(),
         })?;
-        tally.parts += usize::from(is_last);
+        if listed.more {
+            cursor.resume(tag);
+            map = pages.newest_map().map_err(failed)?;
+        } else {
+            tally.parts += 1;
+        }
         progress(tally);
     }
     Ok(())

@@ -1,16 +1,16 @@
-//! Reads every key once, page by page, for `dump`.
+//! Reads the pages of keys for `dump`.
 //!
 //! Each page is one linearizable read, so a key appears with its value at the time of its page. If a partition splits,
 //! both halves continue from the same key. Each collection is read after its page, at an instant of its own.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
-use haystack_client::{Connection, Error, PartitionMap, Refusal, SlotRange, Usage, Version};
+use haystack_client::core::data::cursor::{After, Range};
+use haystack_client::core::data::{Answer, Request};
+use haystack_client::{Connection, Error, LogIndex, Pair, PartitionMap, Refusal, Version};
 use haystack_wire::internal::is_draft;
-use haystack_wire::message::data::{Query, TypedEntry};
+use haystack_wire::message::data::{Item, Listed, Response, TypedEntry};
 
-use super::collections::pages::next_page;
+use super::collections::ask;
 use super::collections::reader::{self, ReadError, Visit};
 use super::lines::Record;
 
@@ -24,8 +24,6 @@ pub(super) struct Page {
     pub(super) records: Vec<(Record, Version)>,
     /// The keys among `records` that hold collections.
     pub(super) collections: Vec<Bytes>,
-    /// Whether more keys may follow in this partition.
-    pub(super) more: bool,
 }
 
 impl Page {
@@ -34,46 +32,42 @@ impl Page {
         let version = listed.item.version;
         self.records.push((Record::stored(listed, None), version));
     }
-
-    fn of(entries: Vec<TypedEntry>, more: bool) -> Self {
-        let mut page = Self { more, ..Self::default() };
-        entries.into_iter().for_each(|entry| page.push(entry));
-        page
-    }
 }
 
 /// The source of pages: a cluster, or a test double.
 pub(super) trait Pages {
-    /// The next page of a partition.
-    fn page(&mut self, slots: SlotRange, after: Option<Bytes>) -> Result<Page, Error>;
-    /// The slots of all partitions, by the newest map.
-    fn partitions(&mut self) -> Result<Vec<SlotRange>, Error>;
+    /// Asks for the next page of a range.
+    fn list(&mut self, range: &Range<After>) -> Result<Answer, Error>;
+    /// The newest partition map.
+    fn newest_map(&mut self) -> Result<PartitionMap, Error>;
     /// Shows the strings of a page and the parts of its collections to `visit`, in key order.
     fn expand(&mut self, page: Page, visit: Visit<'_>) -> Result<(), ReadError>;
 }
 
 impl Pages for Connection {
-    fn page(&mut self, slots: SlotRange, mut after: Option<Bytes>) -> Result<Page, Error> {
+    fn list(&mut self, range: &Range<After>) -> Result<Answer, Error> {
         // Dumps work at every feature level. The previous release refuses typed listings below level 4, and
         // all listings below level 3. Every page tries the newest query first, since the level may be raised meanwhile.
-        let queries: [&dyn Fn(Option<Bytes>) -> Query; 2] = [
-            &|after| Query::ListTyped { slots, prefix: Bytes::new(), after, limit: PAGE_BYTES, values: true },
-            &|after| Query::List { slots, prefix: Bytes::new(), after, limit: PAGE_BYTES, values: true },
-        ];
-        for query in queries {
-            match next_page(self, &mut after, query) {
+        for query in
+            [range.typed_query(Bytes::new(), PAGE_BYTES, true), range.query(Bytes::new(), PAGE_BYTES, true)]
+        {
+            match ask(self, Request::Query(query)) {
                 Err(Error::Refused(Refusal::Malformed)) => {}
-                page => return page.map(|(entries, more)| Page::of(entries, more)),
+                outcome => return outcome,
             }
         }
-        let page = self.scan(slots, after, PAGE_BYTES)?;
-        let records = page.pairs.into_iter().map(|pair| (Record::string(pair.key, pair.value), pair.version));
-        Ok(Page { records: records.collect(), collections: Vec::new(), more: page.more })
+        let page = self.scan(range.partition(), range.position.clone(), PAGE_BYTES)?;
+        let listed = |Pair { key, value, version }| Listed {
+            key,
+            item: Item { value, version, ttl_ms: None, date: None },
+        };
+        let entries = page.pairs.into_iter().map(listed).collect();
+        Ok(Answer::Response(Response::Page { at: LogIndex::ZERO, entries, more: page.more }))
     }
 
     fn expand(
         &mut self,
-        Page { mut records, mut collections, .. }: Page,
+        Page { mut records, mut collections }: Page,
         visit: Visit<'_>,
     ) -> Result<(), ReadError> {
         records.retain(|(record, _)| collections.binary_search(&record.key).is_err());
@@ -88,73 +82,7 @@ impl Pages for Connection {
         Ok(strings.try_for_each(|(string, version)| visit(string, version))?)
     }
 
-    fn partitions(&mut self) -> Result<Vec<SlotRange>, Error> {
-        Ok(slots_of(&self.map()?))
+    fn newest_map(&mut self) -> Result<PartitionMap, Error> {
+        self.map()
     }
-}
-
-/// The slots of each partition.
-pub(super) fn slots_of(map: &PartitionMap) -> Vec<SlotRange> {
-    map.partitions.iter().map(|partition| partition.slots()).collect()
-}
-
-/// The state of a scan that reads one partition after the other.
-pub(super) struct Walk {
-    /// The unfinished slot ranges, each with the last key read from it.
-    left: VecDeque<(SlotRange, Option<Bytes>)>,
-}
-
-impl Walk {
-    pub(super) fn new(partitions: &[SlotRange]) -> Self {
-        Self { left: partitions.iter().map(|slots| (*slots, None)).collect() }
-    }
-
-    /// Reads the next page, and returns it with its partition's slots. A page without `more` is the partition's last.
-    ///
-    /// # Errors
-    /// If a partition cannot be read. The error includes the partition's slots.
-    pub(super) fn next(
-        &mut self,
-        pages: &mut impl Pages,
-    ) -> Result<Option<(SlotRange, Page)>, (SlotRange, Error)> {
-        while let Some((slots, after)) = self.left.pop_front() {
-            let failed = |error| (slots, error);
-            let page = match pages.page(slots, after.clone()) {
-                Err(Error::Usage(Usage::NoPartition { .. })) => {
-                    let now = pages.partitions().map_err(failed)?;
-                    for half in halves(slots, &now).ok_or_else(|| failed(grown()))?.into_iter().rev() {
-                        self.left.push_front((half, after.clone()));
-                    }
-                    continue;
-                }
-                result => result.map_err(failed)?,
-            };
-            if page.more {
-                // An empty page with `more` is an error: retrying would loop forever, and stopping would skip keys.
-                let (last, _) = page.records.last().ok_or_else(|| failed(empty_page()))?;
-                // Copy the key, so that it does not keep its whole page in memory.
-                self.left.push_front((slots, Some(Bytes::copy_from_slice(&last.key))));
-            }
-            return Ok(Some((slots, page)));
-        }
-        Ok(None)
-    }
-}
-
-/// The partitions that now cover `part`, or `None` if one of them extends beyond it.
-fn halves(part: SlotRange, now: &[SlotRange]) -> Option<Vec<SlotRange>> {
-    let halves: Vec<SlotRange> =
-        now.iter().copied().filter(|half| half.first <= part.last && part.first <= half.last).collect();
-    let fit = halves.first()?.first == part.first && halves.last()?.last == part.last;
-    fit.then_some(halves)
-}
-
-fn grown() -> Error {
-    Error::Protocol("a recovery merged its slots into a larger partition: run the command again".into())
-}
-
-fn empty_page() -> Error {
-    Error::Protocol(
-        "empty page before the end of the scan; check that haystackd and haystackctl versions match".into(),
-    )
 }

@@ -10,6 +10,8 @@
 
 mod backup;
 mod control;
+#[doc(hidden)]
+pub mod cursor;
 mod form;
 mod lease;
 mod lister;

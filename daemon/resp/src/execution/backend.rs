@@ -297,6 +297,16 @@ impl From<LimitError> for Failure {
     }
 }
 
+impl haystack_client_core::data::cursor::RequestError for Failure {
+    fn is_split(&self) -> bool {
+        matches!(self, Self::Split)
+    }
+
+    fn unexpected_answer() -> Self {
+        Self::unexpected()
+    }
+}
+
 impl Failure {
     pub(crate) fn timeout(reason: &str) -> Self {
         Self::Unavailable(reason.to_owned())

@@ -9,13 +9,14 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_client_core::data::cursor::{After, Cursor};
+use haystack_client_core::data::{Request, Tag};
 use haystack_commands::locked::Locked;
 use haystack_wire::Instant;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::message::data::Listed;
 
 use super::backend::{Backend, Owner, Reader};
-use super::claim_pages::ClaimPage;
 use super::returns::Returns;
 use super::task::{Call, Io, Outcome, Task};
 
@@ -23,6 +24,7 @@ use super::task::{Call, Io, Outcome, Task};
 const SWEEP_PERIOD: Duration = Duration::from_secs(2);
 /// The number of sweeps that must find the same version. They span at least 10 s.
 const EXPIRY_SWEEPS: u32 = 6;
+const PAGE_BYTES: u32 = 64 << 10;
 
 /// For the hash of each key and version that a sweep has found, how many consecutive sweeps have found them.
 type Counts = BTreeMap<u64, u32>;
@@ -46,26 +48,29 @@ async fn sweep_forever(io: Io, expired: Locked<Vec<Bytes>>) {
 /// Lists the claim keys of all partitions at once.
 async fn sweep(io: &Io, previous: &Counts, expired: &Locked<Vec<Bytes>>) -> Counts {
     let mut counts = Counts::new();
-    let Ok(map) = io.map().await else { return counts };
-    let list = |at: usize, after| {
-        io.send(
-            at,
-            Call::Request(ClaimPage::request(map.partitions[at].slots(), CLAIMS_PREFIX.into(), after)),
-        )
-    };
-    let mut unfinished = map.partitions.len();
-    (0..unfinished).for_each(|at| list(at, None));
-    while unfinished > 0 {
-        let (at, outcome) = io.receive().await;
-        let ClaimPage { entries, next } = outcome.ok().and_then(ClaimPage::of).unwrap_or_default();
-        for Listed { key, item } in entries {
+    let Ok(mut map) = io.map().await else { return counts };
+    let mut cursor = Cursor::<After>::of(&map);
+    while !cursor.is_empty() {
+        while let Some(range) = cursor.take_due(&map) {
+            let query = range.query(CLAIMS_PREFIX.into(), PAGE_BYTES, false);
+            io.send(range.tag() as usize, Call::Request(Request::Query(query)));
+        }
+        let (tag, outcome) = io.receive().await;
+        let tag = tag as Tag;
+        let page = cursor.get_mut(tag).and_then(|range| range.read(outcome).ok()).unwrap_or_default();
+        for Listed { key, item } in page.entries.into_iter().map(|entry| entry.listed) {
             let mut hasher = DefaultHasher::new();
             (&key, item.version.index.0).hash(&mut hasher);
             let sweeps = previous.get(&hasher.finish()).map_or(1, |sweeps| sweeps + 1);
             counts.insert(hasher.finish(), sweeps);
             expired.write().extend((sweeps >= EXPIRY_SWEEPS).then_some(key));
         }
-        if next.is_some() { list(at, next) } else { unfinished -= 1 }
+        if page.more {
+            cursor.resume(tag)
+        } else {
+            cursor.remove(tag)
+        }
+        map = io.read().map.clone().unwrap_or(map);
     }
     counts
 }

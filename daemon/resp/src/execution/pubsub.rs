@@ -113,7 +113,7 @@ impl PubSub {
     }
 
     /// Whether pub/sub has recently been used on this gateway.
-    pub(crate) const fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.roster.follower.is_running()
     }
 

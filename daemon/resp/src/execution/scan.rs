@@ -5,6 +5,7 @@
 //! that takes. If the key is gone, the partition starts again: `SCAN` may repeat keys.
 
 use bytes::Bytes;
+use haystack_client_core::data::cursor::Page;
 use haystack_client_core::data::{Answer, Request};
 use haystack_commands::context::integer;
 use haystack_commands::context::pattern_too_long;
@@ -406,20 +407,11 @@ impl Walk {
             return Err(Failure::unexpected());
         };
         match response {
-            Response::Page { entries, more, .. } => {
-                self.on_page(entries.into_iter().map(TypedEntry::from).collect(), more)
-            }
-            Response::TypedPage { entries, more, .. } => self.on_page(entries, more),
-            Response::Skipped(key) => {
-                if !self.skip_if_hidden(&key) {
-                    self.position.after = Some(key);
-                }
-            }
             Response::Census(census) => {
                 self.count = self.count.saturating_add_unsigned(census.of(self.keyspace.database()).keys);
                 self.pass_slots(census.slots.last);
             }
-            _ => return Err(Failure::unexpected()),
+            response => self.on_page(Page::of(response).ok_or_else(Failure::unexpected)?),
         }
         Ok(())
     }
@@ -448,7 +440,7 @@ impl Walk {
         self.hidden_until.is_some()
     }
 
-    fn on_page(&mut self, entries: Vec<TypedEntry>, more: bool) {
+    fn on_page(&mut self, Page { entries, end, .. }: Page) {
         let name_start = self.keyspace.ranges[self.range].database.prefix().len();
         for TypedEntry { listed: Listed { key, .. }, kind } in entries {
             if self.goal == Goal::Scan(0) {
@@ -484,8 +476,10 @@ impl Walk {
             }
             self.position.after = Some(key);
         }
-        if !more {
-            self.next_range();
+        match end {
+            Some(key) if self.skip_if_hidden(&key) => {}
+            Some(key) => self.position.after = Some(key),
+            None => self.next_range(),
         }
     }
 

@@ -3,44 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
+use haystack_client::core::data::cursor::{Cursor, Since, Step, slots_of};
 use haystack_client::core::data::{Answer, Request};
 use haystack_client::{Connection, Error, SlotRange, Usage, Version, Wait};
 use haystack_wire::database::{DRAFT_PREFIX, Database};
-use haystack_wire::ids::{HistoryId, LogIndex, Slot};
+use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::data::{Event, Pattern, Query, Response};
-use haystack_wire::message::directory::Partition;
 use haystack_wire::slot::slot_of;
 
 use super::databases::Size;
 use crate::clock::Limit;
 
-/// A position in the log of a partition.
-type Position = (HistoryId, LogIndex);
-
 #[derive(Clone)]
 struct Watch {
     pattern: Pattern,
-    /// Where the changes that have not been read begin. An entry holds from its slot up to the next entry's, since a
-    /// position is valid in both halves of a split.
-    positions: BTreeMap<Slot, Position>,
+    /// Where the changes that have not been read begin.
+    cursor: Cursor<Since>,
 }
 
 impl Watch {
-    fn position(&self, slot: Slot) -> Option<Position> {
-        self.positions.range(..=slot).next_back().map(|(_, position)| *position)
-    }
-}
-
-/// The progress of one watch in one partition. It has no position until the partition records its changes.
-struct Cursor<'a> {
-    watch: usize,
-    partition: &'a Partition,
-    position: Option<Position>,
-}
-
-impl Cursor<'_> {
-    fn history(&self) -> HistoryId {
-        self.position.map_or(self.partition.history, |(history, _)| history)
+    fn position(&self, slot: Slot) -> Since {
+        self.cursor.range_of(slot)?.position
     }
 }
 
@@ -53,8 +36,8 @@ impl History {
     pub(super) fn begin(connection: &mut Connection, prefixes: BTreeSet<Bytes>) -> Result<Self, Error> {
         let mut prefixes = Vec::from_iter(prefixes);
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
-        let watch = |prefix| Watch { pattern: Pattern::Prefix(prefix), positions: BTreeMap::new() };
-        let mut history = Self(prefixes.into_iter().map(watch).collect());
+        let watch = |pattern| Watch { cursor: Cursor::new(slots_of(&pattern)), pattern };
+        let mut history = Self(prefixes.into_iter().map(Pattern::Prefix).map(watch).collect());
         history.read(connection, drop)?;
         Ok(history)
     }
@@ -68,8 +51,9 @@ impl History {
     /// Whether every partition still has the log that it had at the `earlier` positions.
     pub(super) fn continues(&self, earlier: &Self) -> bool {
         self.0.iter().zip(&earlier.0).all(|(watch, earlier)| {
-            let mut positions = watch.positions.iter();
-            positions.all(|(slot, (history, _))| earlier.position(*slot).is_none_or(|it| it.0 == *history))
+            let mut pairs =
+                watch.cursor.ranges().filter_map(|it| it.position.zip(earlier.position(it.slots().first)));
+            pairs.all(|((history, _), (earlier, _))| history == earlier)
         })
     }
 
@@ -91,66 +75,48 @@ impl History {
         visit: &mut impl FnMut(Event),
         is_complete: &mut bool,
     ) -> Result<(), Error> {
-        let partitions = connection.map()?.partitions;
-        let mut cursors = self.cursors(&partitions);
+        let map = connection.map()?;
+        let mut behind = Vec::new();
+        for Watch { pattern, cursor } in &mut self.0 {
+            // Makes all ranges due, and divides them by the map.
+            *cursor = cursor.ranges().cloned().collect();
+            while cursor.take_due(&map).is_some() {}
+            behind.extend(cursor.ranges_mut().map(|range| (&*pattern, range)));
+        }
         // A deposed leader may answer a watch, so only a linearizable read tells where the present is.
-        let ends = log_ends(connection, cursors.iter().map(|cursor| cursor.partition))?;
+        let ends = log_ends(connection, behind.iter().map(|(_, range)| range.partition()))?;
         let mut limit = Limit::of(connection.timeout());
-        while !cursors.is_empty() {
-            let queries = cursors.iter().map(|cursor| Query::Watch {
-                slots: cursor.partition.slots(),
-                history: cursor.history(),
-                pattern: self.0[cursor.watch].pattern.clone(),
-                from: cursor.position.map(|(_, index)| index),
-                wait_ms: 0,
-            });
+        while !behind.is_empty() {
+            let queries = behind.iter().map(|(pattern, range)| range.query((*pattern).clone(), 0));
             let responses = ask_all(connection, queries)?;
-            for (cursor, response) in cursors.iter_mut().zip(responses) {
-                match response {
-                    Response::Changes { next, events } => {
-                        let is_own = |event: &Event| contains(cursor.partition.slots(), slot_of(&event.key));
-                        events.into_iter().filter(is_own).for_each(&mut *visit);
-                        let advanced = (cursor.history(), next);
-                        if cursor.position.replace(advanced) != Some(advanced) {
+            for ((_, range), response) in behind.iter_mut().zip(responses) {
+                let before = range.position;
+                match range.read::<Error>(Ok(Answer::Response(response)))? {
+                    Step::Changes { events, next, .. } => {
+                        events.into_iter().for_each(&mut *visit);
+                        if before != Some(next) {
                             limit = Limit::of(connection.timeout());
                         }
-                        self.0[cursor.watch].positions.insert(cursor.partition.first, advanced);
                     }
-                    Response::HistoryLost => *is_complete &= cursor.position.take().is_none(),
-                    other => return Err(unexpected(&other)),
+                    Step::Gap => *is_complete = false,
+                    Step::Split | Step::NotBegun => {}
                 }
             }
-            cursors.retain(|it| it.position.is_none_or(|(_, index)| index < ends[&it.partition.first]));
+            behind.retain(|(_, it)| it.position.is_none_or(|(_, index)| index < ends[&it.partition().first]));
             if limit.left().is_zero() {
                 return Err(Error::Timeout(Wait::Daemon));
             }
         }
         Ok(())
     }
-
-    /// A cursor for each watch in each partition that can have its keys.
-    fn cursors<'a>(&mut self, partitions: &'a [Partition]) -> Vec<Cursor<'a>> {
-        let mut cursors = Vec::new();
-        for (index, watch) in self.0.iter_mut().enumerate() {
-            let slot = watch.pattern.slot();
-            for partition in partitions.iter().filter(|it| slot.is_none_or(|slot| contains(it.slots(), slot)))
-            {
-                let position = watch.position(partition.first);
-                // The upper half of a split must take its position before the lower half advances.
-                watch.positions.extend(position.map(|position| (partition.first, position)));
-                cursors.push(Cursor { watch: index, partition, position });
-            }
-        }
-        cursors
-    }
 }
 
 /// How far each partition has applied its log, by its first slot.
-fn log_ends<'a>(
+fn log_ends(
     connection: &mut Connection,
-    partitions: impl Iterator<Item = &'a Partition>,
+    partitions: impl Iterator<Item = SlotRange>,
 ) -> Result<BTreeMap<Slot, LogIndex>, Error> {
-    let ranges = BTreeMap::from_iter(partitions.map(|it| (it.first, it.slots())));
+    let ranges = BTreeMap::from_iter(partitions.map(|slots| (slots.first, slots)));
     // No key has this prefix.
     let prefix = Bytes::from(format!("{DRAFT_PREFIX}-"));
     let list = |&slots| Query::List { slots, prefix: prefix.clone(), after: None, limit: 1, values: false };
@@ -219,10 +185,6 @@ fn ask_all(
         }
     }
     Ok(responses.into_values().collect())
-}
-
-fn contains(slots: SlotRange, slot: Slot) -> bool {
-    (slots.first..=slots.last).contains(&slot)
 }
 
 fn unexpected(answer: &impl std::fmt::Debug) -> Error {

@@ -4,26 +4,24 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use haystack_client::core::data::Request;
-use haystack_client::{Connection, Error, Refusal, SlotRange, Usage};
+use haystack_client::core::data::cursor::{After, Cursor};
+use haystack_client::{Connection, Error, Refusal, SlotRange};
 use haystack_wire::claims::{is_ownerless, ownerless_key};
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::Slot;
 use haystack_wire::internal::{claimed_queue, is_listed};
-use haystack_wire::message::data::{Action, Pattern, Query, Transaction};
+use haystack_wire::message::data::{Action, Pattern, Transaction};
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::{SLOTS, slot_of};
 
 use super::{Mode, Outcome, Pipe, Ttl, Writer};
 use crate::collections::ask;
-use crate::collections::pages::next_page;
 use crate::context::{Context, say};
 use crate::lines::Record;
 
 /// The most memory for claims whose queues may still follow in the input.
 const KEPT_BYTES_MAX: usize = 256 << 20;
 const PAGE_BYTES: u32 = 64 << 10;
-/// The most splits that may interrupt the listing of one slot.
-const SPLITS_MAX: u32 = SLOTS.ilog2();
 
 /// What to tell the operator after writing claims.
 pub const JOBS_RETURN: &str = "jobs that workers had claimed return to their queues within 15 s";
@@ -91,43 +89,33 @@ impl Claims {
 
     /// Lists the claims in a slot's partition, unless that has been done.
     fn list(&mut self, connection: &mut Connection, slot: Slot) -> Result<(), Error> {
-        let mut splits = 0..SPLITS_MAX;
-        while !self.listed.iter().any(|slots| (slots.first..=slots.last).contains(&slot)) {
-            let Some(slots) = connection.map()?.partition_of(slot).map(|partition| partition.slots()) else {
-                break;
-            };
-            match self.list_partition(connection, slots) {
-                // There are no claims below feature level 4, and a key without the right to read may still write.
-                Ok(()) | Err(Error::Refused(Refusal::Malformed | Refusal::Forbidden)) => {
-                    self.listed.push(slots)
-                }
-                Err(Error::Usage(Usage::NoPartition { .. })) if splits.next().is_some() => {}
-                Err(error) => return Err(error),
-            }
+        if self.listed.iter().any(|slots| (slots.first..=slots.last).contains(&slot)) {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    fn list_partition(&mut self, connection: &mut Connection, slots: SlotRange) -> Result<(), Error> {
-        let query = |after| Query::ListTyped {
-            slots,
-            prefix: CLAIMS_PREFIX.into(),
-            after,
-            limit: PAGE_BYTES,
-            values: false,
+        let Some(slots) = connection.map()?.partition_of(slot).map(|partition| partition.slots()) else {
+            return Ok(());
         };
-        let mut after = None;
-        loop {
-            let (entries, more) = next_page(connection, &mut after, query)?;
+        let mut cursor = Cursor::<After>::new(slots);
+        while let Some(range) = cursor.take_due(&connection.map()?) {
+            let tag = range.tag();
+            let query = range.typed_query(CLAIMS_PREFIX.into(), PAGE_BYTES, false);
+            let page = match range.read(ask(connection, Request::Query(query))) {
+                // There are no claims below feature level 4, and a key without the right to read may still write.
+                Err(Error::Refused(Refusal::Malformed | Refusal::Forbidden)) => break,
+                page => page?,
+            };
             // A string with such a name is a user's, from before the prefix was reserved.
-            let keys = entries.iter().filter(|entry| entry.kind.is_some()).map(|entry| &entry.listed.key);
+            let keys =
+                page.entries.iter().filter(|entry| entry.kind.is_some()).map(|entry| &entry.listed.key);
             for (key, queue) in keys.filter_map(|key| Some((key, claimed_queue(key)?))) {
                 self.existing.entry(queue.to_vec()).or_default().push(key.clone());
             }
-            if !more || entries.is_empty() {
-                return Ok(());
+            if page.more {
+                cursor.resume(tag);
             }
         }
+        self.listed.push(slots);
+        Ok(())
     }
 }
 

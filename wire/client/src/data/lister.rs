@@ -5,15 +5,13 @@ use std::collections::{BinaryHeap, VecDeque};
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::ids::ClusterId;
-use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Listed, Pattern, Query, Response, TypedEntry};
+use haystack_wire::message::data::{Listed, Pattern, TypedEntry};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::slot::slot_of;
 
-use super::task::{RETRY_PAUSE, Tag, TaskError, contains, slots_of, split_above};
+use super::cursor::{After, Cursor, Range, slots_of};
+use super::task::{RETRY_PAUSE, Tag, TaskError};
 use super::{Answer, Request};
-use crate::error::{Error, Usage};
+use crate::error::Error;
 
 /// The size in bytes of a partition's first page. Each further page is four times larger, so the cost is proportional
 /// to what the caller reads.
@@ -35,14 +33,11 @@ pub struct Lister {
     prefix: Bytes,
     values: bool,
     is_typed: bool,
-    cluster: Option<ClusterId>,
-    /// One cursor per slot range. A cursor's index is the tag of its request.
-    cursors: Vec<Cursor>,
-    /// Cursors that need a page before the merge can continue.
-    empty: VecDeque<usize>,
+    /// A range is due when the merge needs its next page.
+    cursor: Cursor<After, Buffer>,
     in_flight: usize,
-    /// The next key and the index of each unfinished cursor that is not waiting for a page.
-    heads: BinaryHeap<Reverse<(Bytes, usize)>>,
+    /// The next key and the tag of each unfinished range that is not waiting for a page.
+    heads: BinaryHeap<Reverse<(Bytes, Tag)>>,
     /// The last key that was handed out.
     last: Option<Bytes>,
     buffered: usize,
@@ -50,12 +45,9 @@ pub struct Lister {
     error: Option<TaskError>,
 }
 
-/// The listing's progress in one slot range. If the range spans several partitions, the cursor is split at its next
-/// request.
-#[derive(Clone, Debug)]
-struct Cursor {
-    slots: SlotRange,
-    after: Option<Bytes>,
+/// What remains of a range's latest page.
+#[derive(Clone, Debug, Default)]
+struct Buffer {
     entries: VecDeque<TypedEntry>,
     more: bool,
     limit: usize,
@@ -71,21 +63,11 @@ impl Lister {
     /// Lists the keys that start with `prefix` and follow `after`. Without `values`, the entries' values are empty.
     pub fn new(prefix: Bytes, after: Option<Bytes>, values: bool) -> Self {
         let slots = slots_of(&Pattern::Prefix(prefix.clone()));
-        let cursor = Cursor {
-            slots,
-            after,
-            entries: VecDeque::new(),
-            more: true,
-            limit: PAGE_MIN,
-            was_dropped: false,
-        };
         Self {
             prefix,
             values,
             is_typed: false,
-            cluster: None,
-            cursors: vec![cursor],
-            empty: VecDeque::from([0]),
+            cursor: Cursor::from_iter([Range::new(slots, after, Buffer::default())]),
             in_flight: 0,
             heads: BinaryHeap::new(),
             last: None,
@@ -107,61 +89,52 @@ impl Lister {
         if self.error.is_some() || self.retry_at.is_some() || self.in_flight >= REQUESTS_MAX {
             return None;
         }
-        let index = *self.empty.front()?;
-        if *self.cluster.get_or_insert(map.cluster) != map.cluster {
+        if self.cursor.is_due() && !self.cursor.belongs_to(map) {
             self.error = Some(TaskError::OtherCluster);
             return None;
         }
-        let cursor = &mut self.cursors[index];
-        let slots = map.partition_of(cursor.slots.first)?.slots();
-        // Skip keys up to the last one returned, so that a newly written key cannot break the order.
-        cursor.after = cursor.after.take().max(self.last.clone());
-        cursor.limit = cursor.limit.min(PAGES_MAX / map.partitions.len()).clamp(PAGE_MIN, PAGE_MAX);
-        let after = cursor.after.clone();
-        let limit = cursor.limit as u32;
-        if let Some(slots) = split_above(&mut cursor.slots, slots.last) {
-            let rest = Cursor { slots, ..cursor.clone() };
-            self.empty.push_back(self.cursors.len());
-            self.cursors.push(rest);
-        }
-        self.empty.pop_front();
+        let range = self.cursor.take_due(map)?;
         self.in_flight += 1;
-        let prefix = self.prefix.clone();
-        let values = self.values;
+        // Skip keys up to the last one returned, so that a newly written key cannot break the order.
+        range.position = range.position.take().max(self.last.clone());
+        range.state.limit = range.state.limit.min(PAGES_MAX / map.partitions.len()).clamp(PAGE_MIN, PAGE_MAX);
+        let limit = range.state.limit as u32;
         let query = if self.is_typed {
-            Query::ListTyped { slots, prefix, after, limit, values }
+            range.typed_query(self.prefix.clone(), limit, self.values)
         } else {
-            Query::List { slots, prefix, after, limit, values }
+            range.query(self.prefix.clone(), limit, self.values)
         };
-        Some((index as Tag, Request::Query(query)))
+        Some((range.tag(), Request::Query(query)))
     }
 
     /// Handles the outcome of a request. The request is retried if the partition has split or the client was busy. Any
     /// other error ends the listing.
     pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
-        let index = tag as usize;
         self.in_flight -= 1;
-        match outcome {
-            Ok(Answer::Response(Response::Page { entries, more, .. })) => {
-                self.on_page(index, entries.into_iter().map(TypedEntry::from).collect(), more)
-            }
-            Ok(Answer::Response(Response::TypedPage { entries, more, .. })) => {
-                self.on_page(index, entries, more)
-            }
-            Ok(Answer::Response(Response::Skipped(key))) => {
-                let cursor = &mut self.cursors[index];
-                cursor.after = Some(Bytes::copy_from_slice(&key));
-                cursor.limit *= 4;
-                self.empty.push_back(index);
-            }
-            Ok(_) => self.error = Some(TaskError::unexpected_answer()),
-            Err(Error::Usage(Usage::NoPartition { .. })) => self.empty.push_back(index),
+        let Some(range) = self.cursor.get_mut(tag) else { return };
+        let start = range.position.clone();
+        let page = match range.read(outcome) {
+            Ok(page) => page,
             Err(Error::Busy) => {
-                self.empty.push_back(index);
                 self.retry_at = Some(now + RETRY_PAUSE);
+                return self.cursor.resume(tag);
             }
-            Err(error) => self.error = Some(error.into()),
+            Err(error) => return self.error = Some(error.into()),
+        };
+        let buffer = &mut range.state;
+        let bytes: usize = page.entries.iter().map(size).sum();
+        if !buffer.was_dropped && bytes > 2 * buffer.limit && self.buffered + bytes > BUFFER_MAX {
+            range.position = start;
+            buffer.more = true;
+            buffer.was_dropped = true;
+            return self.heads.push(Reverse((Bytes::copy_from_slice(&page.entries[0].listed.key), tag)));
         }
+        self.buffered += bytes;
+        buffer.was_dropped &= page.entries.is_empty();
+        buffer.more = page.more;
+        buffer.limit *= 4;
+        buffer.entries = page.entries.into();
+        self.schedule(tag);
     }
 
     /// When to call [`poll_request`](Self::poll_request) again, unless an outcome arrives first.
@@ -188,13 +161,13 @@ impl Lister {
         if self.is_waiting() {
             return Ok(None);
         }
-        let Some(Reverse((_, index))) = self.heads.pop() else { return Ok(None) };
-        let entry = self.cursors[index].entries.pop_front();
+        let Some(Reverse((_, tag))) = self.heads.pop() else { return Ok(None) };
+        let entry = self.cursor.get_mut(tag).and_then(|range| range.state.entries.pop_front());
         if let Some(entry) = &entry {
             self.buffered -= size(entry);
             self.last = Some(entry.listed.key.clone());
         }
-        self.schedule(index);
+        self.schedule(tag);
         Ok(entry)
     }
 
@@ -205,35 +178,16 @@ impl Lister {
 
     /// Whether a page must arrive before the next entry.
     pub fn is_waiting(&self) -> bool {
-        self.in_flight > 0 || !self.empty.is_empty()
+        self.in_flight > 0 || self.cursor.is_due()
     }
 
-    fn on_page(&mut self, index: usize, mut entries: Vec<TypedEntry>, more: bool) {
-        let cursor = &mut self.cursors[index];
-        let last = entries.last().map(|entry| Bytes::copy_from_slice(&entry.listed.key));
-        entries.retain(|entry| contains(cursor.slots, slot_of(&entry.listed.key)));
-        let bytes: usize = entries.iter().map(size).sum();
-        let must_keep = core::mem::take(&mut cursor.was_dropped);
-        if !must_keep && bytes > 2 * cursor.limit && self.buffered + bytes > BUFFER_MAX {
-            cursor.was_dropped = true;
-            return self.heads.push(Reverse((Bytes::copy_from_slice(&entries[0].listed.key), index)));
-        }
-        self.buffered += bytes;
-        cursor.more = more && last.is_some();
-        cursor.after = last;
-        cursor.limit *= 4;
-        cursor.entries = entries.into();
-        self.schedule(index);
-    }
-
-    /// Pushes the cursor's next key onto the merge heap or, if the cursor has run out of entries, queues a request for
-    /// its next page.
-    fn schedule(&mut self, index: usize) {
-        let cursor = &self.cursors[index];
-        match cursor.entries.front() {
-            Some(entry) => self.heads.push(Reverse((entry.listed.key.clone(), index))),
-            None if cursor.more => self.empty.push_back(index),
-            None => {}
+    /// Pushes a range's next key onto the merge heap or, if it has run out of entries, queues a request for its next page.
+    fn schedule(&mut self, tag: Tag) {
+        let Some(range) = self.cursor.get_mut(tag) else { return };
+        match range.state.entries.front() {
+            Some(entry) => self.heads.push(Reverse((entry.listed.key.clone(), tag))),
+            None if range.state.more => self.cursor.resume(tag),
+            None => self.cursor.remove(tag),
         }
     }
 }

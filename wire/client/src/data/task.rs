@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Pattern, WATCHERS_MAX};
-use haystack_wire::slot::SLOTS;
+use haystack_wire::message::data::WATCHERS_MAX;
 use thiserror::Error;
 
 use crate::error::{Error, Usage};
@@ -57,8 +56,12 @@ pub enum TaskError {
 
 impl TaskError {
     pub(super) fn unexpected_answer() -> Self {
-        Error::Protocol("the answer does not match the request".into()).into()
+        mismatch().into()
     }
+}
+
+pub(super) fn mismatch() -> Error {
+    Error::Protocol("the answer does not match the request".into())
 }
 
 /// Whether the same request may succeed later.
@@ -75,23 +78,6 @@ pub(super) const fn is_transient(error: &Error) -> bool {
             | Error::Protocol(_)
             | Error::Io { .. }
     )
-}
-
-/// The slot range that can contain matching keys. It is a single slot for an exact key or for a prefix with a complete
-/// `{tag}`, and all slots otherwise.
-pub(super) fn slots_of(pattern: &Pattern) -> SlotRange {
-    if let Some(slot) = pattern.slot() {
-        SlotRange { first: slot, last: slot }
-    } else {
-        SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }
-    }
-}
-
-/// Cuts the slots above `last` off a range, and returns them if there are any.
-pub(super) fn split_above(slots: &mut SlotRange, last: Slot) -> Option<SlotRange> {
-    let rest = (last < slots.last).then(|| SlotRange { first: Slot(last.0 + 1), last: slots.last })?;
-    slots.last = last;
-    Some(rest)
 }
 
 pub(super) fn contains(slots: SlotRange, slot: Slot) -> bool {

@@ -3,17 +3,18 @@
 use std::collections::VecDeque;
 
 use haystack_wire::Instant;
-use haystack_wire::ids::{ClusterId, HistoryId, LogIndex, Slot};
+use haystack_wire::ids::{HistoryId, LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Event, EventKind, Pattern, Query, Response};
+use haystack_wire::message::data::{Event, EventKind, Pattern, Response};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::slot_of;
 
-use super::task::{RETRY_PAUSE, Tag, TaskError, contains, is_transient, slots_of, split_above};
+use super::cursor::{Cursor, Range, Since, Step, slots_of};
+use super::task::{RETRY_PAUSE, Tag, TaskError, is_transient};
 use super::token::{Position, ResumeToken, fingerprint};
 use super::{Answer, Request};
-use crate::error::{Error, Usage};
+use crate::error::Error;
 
 /// How long a leader may hold a long poll when a single partition is watched. This bounds how long a silently failed
 /// leader goes unnoticed.
@@ -28,15 +29,11 @@ const WAIT_ALL_MS: u32 = 5000;
 pub struct Watcher {
     pattern: Pattern,
     wait_ms: u32,
-    cluster: Option<ClusterId>,
-    /// One cursor per slot range. A cursor's index is the tag of its request.
-    cursors: Vec<Cursor>,
-    /// Cursors that need a request.
-    idle: VecDeque<usize>,
-    /// Cursors that have events.
-    ready: VecDeque<usize>,
-    /// The number of cursors that have not received their first reply.
-    unanswered: usize,
+    /// A range is due once its events have been handed out.
+    cursor: Cursor<Since, Buffer>,
+    /// The ranges that have events.
+    ready: VecDeque<Tag>,
+    is_established: bool,
     is_resumed: bool,
     needs_types: bool,
     retry_at: Option<Instant>,
@@ -44,16 +41,14 @@ pub struct Watcher {
     error: Option<TaskError>,
 }
 
-/// The watch's progress in one slot range. If the range spans several partitions, the cursor is split at its next
-/// request.
+/// What remains of a range's latest answer.
 #[derive(Clone, Debug)]
-struct Cursor {
-    slots: SlotRange,
+struct Buffer {
     /// The position just after the events returned so far. Valid only after the first reply, unless the watch was
     /// resumed.
     position: Position,
     is_answered: bool,
-    /// Whether the cursor's latest request failed and is being retried.
+    /// Whether the range's latest request failed and is being retried.
     is_failing: bool,
     /// Buffered events, ordered by log entry and then by slot. A split preserves this order.
     events: VecDeque<(Slot, Event, Option<Type>)>,
@@ -63,10 +58,9 @@ struct Cursor {
     lacks_types: bool,
 }
 
-impl Cursor {
-    const fn new(slots: SlotRange, position: Position) -> Self {
+impl Buffer {
+    const fn new(position: Position) -> Self {
         Self {
-            slots,
             position,
             is_answered: false,
             is_failing: false,
@@ -76,9 +70,8 @@ impl Cursor {
         }
     }
 
-    /// Buffers a reply's events, skipping those that were already returned to the caller or lie outside the cursor's
-    /// slots.
-    fn fill(&mut self, next: LogIndex, events: Vec<Event>, types: Vec<Option<Type>>) {
+    /// Buffers a reply's events, skipping those that were already returned to the caller.
+    fn fill(&mut self, (history, next): (HistoryId, LogIndex), events: Vec<Event>, types: Vec<Option<Type>>) {
         let mut types = types.into_iter();
         let mut events: Vec<_> =
             events.into_iter().map(|event| (slot_of(&event.key), event, types.next().flatten())).collect();
@@ -92,9 +85,10 @@ impl Cursor {
             let place = (event.version.index, *slot);
             let is_seen = place == start && seen > 0;
             seen -= u64::from(is_seen);
-            place >= start && !is_seen && contains(self.slots, *slot)
+            place >= start && !is_seen
         });
         self.events = events.into();
+        self.position.history = history;
         self.next = next;
         self.advance();
     }
@@ -121,8 +115,8 @@ impl Watcher {
     /// Creates a watcher that reports all changes made after it [is established](Self::is_established).
     pub fn new(pattern: Pattern) -> Self {
         let start = Position { history: HistoryId(0), index: LogIndex::ZERO, within: None };
-        let cursor = Cursor::new(slots_of(&pattern), start);
-        Self::with_cursors(pattern, None, vec![cursor])
+        let range = Range::new(slots_of(&pattern), None, Buffer::new(start));
+        Self::with_cursor(pattern, Cursor::from_iter([range]))
     }
 
     /// Continues a watch after the events that `token` covers.
@@ -135,21 +129,23 @@ impl Watcher {
         if token.pattern != fingerprint(&pattern) || slots != Some(slots_of(&pattern)) {
             return Err(TaskError::OtherPattern);
         }
-        let cursors = token.parts.iter().map(|(slots, position)| Cursor::new(*slots, *position)).collect();
-        Ok(Self::with_cursors(pattern, Some(token.cluster), cursors))
+        let range = |&(slots, at): &(SlotRange, Position)| {
+            Range::new(slots, Some((at.history, at.index)), Buffer::new(at))
+        };
+        let mut cursor: Cursor<_, _> = token.parts.iter().map(range).collect();
+        cursor.cluster = Some(token.cluster);
+        Ok(Self::with_cursor(pattern, cursor))
     }
 
-    fn with_cursors(pattern: Pattern, cluster: Option<ClusterId>, cursors: Vec<Cursor>) -> Self {
+    fn with_cursor(pattern: Pattern, cursor: Cursor<Since, Buffer>) -> Self {
         let slots = slots_of(&pattern);
         Self {
             pattern,
             wait_ms: if slots.first == slots.last { WAIT_ONE_MS } else { WAIT_ALL_MS },
-            cluster,
-            idle: (0..cursors.len()).collect(),
+            is_resumed: cursor.cluster.is_some(),
+            cursor,
             ready: VecDeque::new(),
-            unanswered: cursors.len(),
-            cursors,
-            is_resumed: cluster.is_some(),
+            is_established: false,
             needs_types: false,
             retry_at: None,
             last_error: None,
@@ -166,86 +162,63 @@ impl Watcher {
     /// Takes the next request to submit.
     pub fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(Tag, Request)> {
         self.retry_at = self.retry_at.filter(|at| now < *at);
-        if *self.cluster.get_or_insert(map.cluster) != map.cluster {
+        if !self.cursor.belongs_to(map) {
             self.error = Some(TaskError::OtherCluster);
         }
         if self.error.is_some() || self.retry_at.is_some() {
             return None;
         }
-        let index = *self.idle.front()?;
-        let cursor = &mut self.cursors[index];
         // A resume token can reflect a split that the map does not show yet. The partition then refuses the outdated
         // slot range, which makes the client refresh its map.
-        let partition = map.partition_of(cursor.slots.first)?;
-        let from = (cursor.is_answered || self.is_resumed).then_some(cursor.position.index);
-        if from.is_none() {
-            cursor.position.history = partition.history;
-        }
-        let slots = partition.slots();
-        let history = cursor.position.history;
-        let pattern = self.pattern.clone();
-        let query = if cursor.lacks_types {
-            Query::ChangesTyped { slots, history, pattern, from: cursor.position.index }
+        let range = self.cursor.take_due(map)?;
+        let query = if range.state.lacks_types {
+            range.typed_query(self.pattern.clone())?
         } else {
-            let wait_ms = if cursor.is_answered { self.wait_ms } else { 0 };
-            Query::Watch { slots, history, pattern, from, wait_ms }
+            range.query(self.pattern.clone(), if range.state.is_answered { self.wait_ms } else { 0 })
         };
-        if let Some(slots) = split_above(&mut cursor.slots, partition.last) {
-            let rest = Cursor { slots, ..cursor.clone() };
-            self.unanswered += usize::from(!rest.is_answered);
-            self.idle.push_back(self.cursors.len());
-            self.cursors.push(rest);
-        }
-        self.idle.pop_front();
-        Some((index as Tag, Request::Query(query)))
+        Some((range.tag(), Request::Query(query)))
     }
 
     /// Handles the outcome of a request.
     pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
-        if self.error.is_some() {
-            return;
+        let Some(range) = self.cursor.get_mut(tag).filter(|_| self.error.is_none()) else { return };
+        if matches!(outcome, Ok(Answer::Response(Response::TooManyWatchers))) {
+            return self.error = Some(TaskError::TooManyWatchers);
         }
-        let index = tag as usize;
-        let cursor = &mut self.cursors[index];
-        match outcome {
-            Ok(Answer::Response(Response::Changes { next, events })) => {
-                let is_empty_put =
-                    |event: &Event| matches!(&event.kind, EventKind::Put(value) if value.is_empty());
-                if self.needs_types && !cursor.lacks_types && events.iter().any(is_empty_put) {
-                    cursor.lacks_types = true;
-                    self.idle.push_back(index);
+        let start = range.position;
+        let is_empty_put = |event: &Event| matches!(&event.kind, EventKind::Put(value) if value.is_empty());
+        let may_ask_types = self.needs_types && !range.state.lacks_types && start.is_some();
+        match range.read(outcome) {
+            Ok(Step::Changes { events, .. }) if may_ask_types && events.iter().any(is_empty_put) => {
+                range.position = start;
+                range.state.lacks_types = true;
+                self.cursor.resume(tag);
+            }
+            Ok(Step::Changes { events, types, next }) => {
+                let buffer = &mut range.state;
+                buffer.is_answered = true;
+                buffer.is_failing = false;
+                buffer.lacks_types = false;
+                buffer.fill(next, events, types);
+                if buffer.events.is_empty() {
+                    self.cursor.resume(tag)
                 } else {
-                    self.accept(index, next, events, Vec::new());
+                    self.ready.push_back(tag)
                 }
+                self.is_established =
+                    self.is_established || self.cursor.ranges().all(|it| it.state.is_answered);
+                self.last_error = None;
             }
-            Ok(Answer::Response(Response::TypedChanges { next, events, types })) => {
-                self.accept(index, next, events, types)
-            }
-            // A watch that has not started cannot have missed events. The map's history ID was out of date, so retry.
-            Ok(Answer::Response(Response::HistoryLost)) if !cursor.is_answered && !self.is_resumed => {
-                self.retry(index, now);
-            }
-            Ok(Answer::Response(Response::HistoryLost)) => self.error = Some(TaskError::HistoryLost),
-            Ok(Answer::Response(Response::TooManyWatchers)) => self.error = Some(TaskError::TooManyWatchers),
-            Ok(_) => self.error = Some(TaskError::unexpected_answer()),
-            Err(Error::Usage(Usage::NoPartition { .. })) => self.idle.push_back(index),
+            Ok(Step::Split) => self.cursor.resume(tag),
+            Ok(Step::NotBegun) => self.retry(tag, now),
+            Ok(Step::Gap) => self.error = Some(TaskError::HistoryLost),
             Err(error) if is_transient(&error) => {
                 self.last_error = Some(error);
-                cursor.is_failing = true;
-                self.retry(index, now);
+                range.state.is_failing = true;
+                self.retry(tag, now);
             }
             Err(error) => self.error = Some(error.into()),
         }
-    }
-
-    fn accept(&mut self, index: usize, next: LogIndex, events: Vec<Event>, types: Vec<Option<Type>>) {
-        let cursor = &mut self.cursors[index];
-        self.unanswered -= usize::from(!core::mem::replace(&mut cursor.is_answered, true));
-        self.last_error = None;
-        cursor.is_failing = false;
-        cursor.lacks_types = false;
-        cursor.fill(next, events, types);
-        if cursor.events.is_empty() { self.idle.push_back(index) } else { self.ready.push_back(index) }
     }
 
     /// When to call [`poll_request`](Self::poll_request) again, unless an outcome arrives first.
@@ -264,14 +237,15 @@ impl Watcher {
     /// Like [`Self::poll_event`], with the type of the collection that the event wrote.
     #[doc(hidden)]
     pub fn poll_typed_event(&mut self) -> Result<Option<(Event, Option<Type>)>, TaskError> {
-        let Some(&index) = self.ready.front().filter(|_| self.has_position()) else {
+        let tag = self.ready.front().copied().filter(|_| self.has_position());
+        let Some(range) = tag.and_then(|tag| self.cursor.get_mut(tag)) else {
             return self.error.clone().map_or(Ok(None), Err);
         };
-        let cursor = &mut self.cursors[index];
-        let event = cursor.pop();
-        if cursor.events.is_empty() {
-            self.ready.pop_front();
-            self.idle.push_back(index);
+        let event = range.state.pop();
+        if range.state.events.is_empty()
+            && let Some(tag) = self.ready.pop_front()
+        {
+            self.cursor.resume(tag);
         }
         Ok(event)
     }
@@ -279,14 +253,13 @@ impl Watcher {
     /// Whether every partition has answered. From then on, every change that a subsequent read does not see is reported
     /// as an event.
     pub const fn is_established(&self) -> bool {
-        self.unanswered == 0
+        self.is_established
     }
 
     /// The position after the events that were handed out. A new watch has none before it is established.
     pub fn resume_token(&self) -> Option<ResumeToken> {
-        let cluster = self.cluster.filter(|_| self.has_position())?;
-        let mut parts: Vec<_> = self.cursors.iter().map(|cursor| (cursor.slots, cursor.position)).collect();
-        parts.sort_unstable_by_key(|(slots, _)| slots.first);
+        let cluster = self.cursor.cluster.filter(|_| self.has_position())?;
+        let parts = self.cursor.ranges().map(|range| (range.slots(), range.state.position)).collect();
         Some(ResumeToken { cluster, pattern: fingerprint(&self.pattern), parts })
     }
 
@@ -302,15 +275,15 @@ impl Watcher {
 
     /// Whether all partitions are responding. False while the request to any partition is being retried after an error.
     pub fn has_contact(&self) -> bool {
-        !self.cursors.iter().any(|cursor| cursor.is_failing)
+        !self.cursor.ranges().any(|range| range.state.is_failing)
     }
 
     const fn has_position(&self) -> bool {
         self.is_resumed || self.is_established()
     }
 
-    fn retry(&mut self, index: usize, now: Instant) {
-        self.idle.push_back(index);
+    fn retry(&mut self, tag: Tag, now: Instant) {
+        self.cursor.resume(tag);
         self.retry_at.get_or_insert(now + RETRY_PAUSE);
     }
 }

@@ -13,17 +13,20 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use haystack_client_core::data::cursor::{After, Cursor};
+use haystack_client_core::data::{Request, Tag};
 use haystack_wire::claims::claims_tag;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::Slot;
 use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Action, Expiry, Listed, Op, Transaction};
+use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 use haystack_wire::slot::slot_of;
 
 use super::{Context, Job, JobResult, Phase, Progress, check_key_count};
 use crate::execution::backend::{Failure, Outcome, Owner, Reader};
-use crate::execution::claim_pages::ClaimPage;
+
+const PAGE_BYTES: u32 = 64 << 10;
 
 /// The keys that a native transaction removes, at once or by a deadline. A string without a deadline needs no check: no
 /// element returns while it exists, and whatever removes it is checked.
@@ -42,11 +45,11 @@ pub(in crate::execution) fn removed_keys(transaction: &Transaction) -> KeyFilter
 /// A listing of claim keys, one partition at a time.
 #[derive(Debug, Default)]
 pub(in crate::execution) struct ClaimSearch {
-    /// The slots that are still to be searched.
+    /// The slots of the queues.
     slots: BTreeSet<Slot>,
-    /// The partition of the latest request, and the key after which its next page starts.
-    partition: Option<SlotRange>,
-    after: Option<Bytes>,
+    cursor: Cursor<After>,
+    /// The range of the request in flight.
+    tag: Tag,
     found: BTreeSet<Bytes>,
 }
 
@@ -74,39 +77,34 @@ impl Job {
         // kept returns out, and checking again after it could go on forever.
         self.attempt.is_atomic &= self.turn.count > 0;
         self.fallbacks.searches_claims = true;
-        let slots = self.evaluation.view.keys_with_claim_changes().map(|key| slot_of(key)).collect();
-        self.continue_search(cx, Box::new(ClaimSearch { slots, ..ClaimSearch::default() }))
+        let slots: BTreeSet<_> =
+            self.evaluation.view.keys_with_claim_changes().map(|key| slot_of(key)).collect();
+        let ends = slots.first().zip(slots.last());
+        let cursor = ends.map(|(&first, &last)| Cursor::new(SlotRange { first, last })).unwrap_or_default();
+        self.continue_search(cx, Box::new(ClaimSearch { slots, cursor, ..ClaimSearch::default() }))
     }
 
     fn continue_search(&mut self, cx: &mut Context<'_>, mut search: Box<ClaimSearch>) -> JobResult {
-        let Some(&first) = search.slots.first() else {
-            let mut then = self.take_changes();
-            then.extend(
-                search
-                    .found
-                    .into_iter()
-                    .filter_map(|key| Some(Op { action: self.evaluation.view.claims_action(&key)?, key })),
-            );
-            return self.commit(cx, then);
-        };
-        let slots = cx
-            .backend
-            .client
-            .map()
-            .and_then(|map| map.partition_of(first))
-            .ok_or_else(Failure::no_map)?
-            .slots();
-        let is_same_partition = search.partition.replace(slots) == Some(slots);
-        let after = search.after.take().filter(|_| is_same_partition);
-        let prefix = match search.slots.range(..=slots.last).nth(1) {
-            Some(_) => CLAIMS_PREFIX.into(),
-            None => Bytes::copy_from_slice(&claims_tag(first)),
-        };
-        let request = ClaimPage::request(slots, prefix, after);
-        cx.backend.submit(Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
-        self.phase = Phase::Searching(search);
-        self.attempt.supplement_start = cx.now;
-        Ok(Progress::Waits)
+        while search.cursor.is_due() {
+            let map = cx.backend.client.map();
+            let range = map.and_then(|map| search.cursor.take_due(map)).ok_or_else(Failure::no_map)?;
+            let mut slots = search.slots.range(range.slots().first..=range.slots().last);
+            let Some(&first) = slots.next() else { continue };
+            let prefix = match slots.next() {
+                Some(_) => CLAIMS_PREFIX.into(),
+                None => Bytes::copy_from_slice(&claims_tag(first)),
+            };
+            let request = Request::Query(range.query(prefix, PAGE_BYTES, false));
+            search.tag = range.tag();
+            cx.backend.submit(Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
+            self.phase = Phase::Searching(search);
+            self.attempt.supplement_start = cx.now;
+            return Ok(Progress::Waits);
+        }
+        let mut then = self.take_changes();
+        let op = |key: Bytes| Some(Op { action: self.evaluation.view.claims_action(&key)?, key });
+        then.extend(search.found.into_iter().filter_map(op));
+        self.commit(cx, then)
     }
 
     pub(super) fn on_claims(
@@ -115,25 +113,14 @@ impl Job {
         mut search: Box<ClaimSearch>,
         outcome: Outcome,
     ) -> JobResult {
-        match outcome {
-            Ok(answer) => {
-                let ClaimPage { entries, next } = ClaimPage::of(answer).ok_or_else(Failure::unexpected)?;
-                for Listed { key, .. } in
-                    entries.iter().filter(|it| self.evaluation.view.claims_action(&it.key).is_some())
-                {
-                    search.found.insert(Bytes::copy_from_slice(key));
-                }
-                check_key_count(
-                    self.inputs.needs.len() + search.found.len(),
-                    self.inputs.limits.probed_keys,
-                )?;
-                search.after = next;
-                if let Some(finished) = search.partition.take_if(|_| search.after.is_none()) {
-                    search.slots.retain(|slot| *slot > finished.last);
-                }
-            }
-            Err(Failure::Split) => {}
-            Err(failure) => return Err(failure),
+        let page = search.cursor.get_mut(search.tag).ok_or_else(Failure::unexpected)?.read(outcome)?;
+        let keys = page.entries.iter().map(|entry| &entry.listed.key);
+        for key in keys.filter(|key| self.evaluation.view.claims_action(key).is_some()) {
+            search.found.insert(Bytes::copy_from_slice(key));
+        }
+        check_key_count(self.inputs.needs.len() + search.found.len(), self.inputs.limits.probed_keys)?;
+        if page.more {
+            search.cursor.resume(search.tag);
         }
         self.continue_search(cx, search)
     }

@@ -2,37 +2,37 @@
 
 use std::time::Duration;
 
-use haystack_client_core::data::{Answer, Request};
+use haystack_client_core::data::cursor::{ALL_SLOTS, Cursor, Since, Step};
+use haystack_client_core::data::{Request, Tag};
 use haystack_commands::pubsub::mailbox;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
-use haystack_wire::ids::{ClusterId, HistoryId, LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Event, Feed, Pattern, Query, Response};
-use haystack_wire::slot::{SLOTS, slot_of};
+use haystack_wire::message::data::{Event, Feed, Pattern};
+use haystack_wire::slot::slot_of;
 use haystack_wire::time::earliest;
 
 use crate::execution::audience::Position;
-use crate::execution::backend::{Backend, Failure, Outcome, Owner, PubSubRequest};
+use crate::execution::backend::{Backend, Failure, Outcome, Owner, PubSubRequest, map_request};
 
 /// How long a leader may hold a poll. A leader that fails silently goes unnoticed for about this long.
 const WAIT_MS: u32 = 1000;
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The number of a request that only fetches the partition map. Polls have higher numbers.
+const MAP_REQUEST: u64 = 0;
 
 pub(super) fn has_mailbox(slots: SlotRange, database: Database) -> bool {
     (slots.first..=slots.last).contains(&slot_of(mailbox(database)))
 }
 
-/// The progress in one partition.
-#[derive(Clone, Copy, Debug)]
-struct Cursor {
-    slots: SlotRange,
-    lineage: Option<(ClusterId, HistoryId)>,
-    /// Where the next page begins, once the partition records the feed.
-    next: Option<LogIndex>,
-    request: Option<u64>,
-    due: Instant,
+/// Whether these slots can have entries for a feed.
+fn has_feed(slots: SlotRange, feed: Feed) -> bool {
+    match feed {
+        Feed::Messages => Database::all().any(|database| has_mailbox(slots, database)),
+        Feed::Roster => has_mailbox(slots, Database::default()),
+        Feed::Expiries => true,
+    }
 }
 
 #[derive(Debug)]
@@ -51,30 +51,40 @@ pub(super) struct Gap;
 #[derive(Debug)]
 pub(super) struct Follower {
     feed: Feed,
-    /// Empty while the follower is stopped.
-    cursors: Vec<Cursor>,
+    /// Empty while the follower is stopped. Each range has the number of its poll in flight.
+    cursor: Cursor<Since, Option<u64>>,
+    /// The ranges whose polls have failed, each with the time of its next one.
+    paused: Vec<(Tag, Instant)>,
     pub(super) started: Instant,
     last_request: u64,
-    /// When the next cursor needs a request.
+    /// When the next range needs a request.
     pub(super) due: Option<Instant>,
 }
 
 impl Follower {
-    pub(super) const fn new(feed: Feed) -> Self {
-        Self { feed, cursors: Vec::new(), started: Instant::ZERO, last_request: 0, due: None }
+    pub(super) fn new(feed: Feed) -> Self {
+        let cursor = Cursor::default();
+        Self {
+            feed,
+            cursor,
+            paused: Vec::new(),
+            started: Instant::ZERO,
+            last_request: MAP_REQUEST,
+            due: None,
+        }
     }
 
-    pub(super) const fn is_running(&self) -> bool {
-        !self.cursors.is_empty()
+    pub(super) fn is_running(&self) -> bool {
+        !self.cursor.is_empty()
     }
 
     pub(super) fn set_running(&mut self, now: Instant, runs: bool) {
         if !runs {
-            self.cursors = Vec::new();
+            self.cursor = Cursor::default();
+            self.paused.clear();
             self.due = None;
         } else if !self.is_running() {
-            let slots = SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };
-            self.cursors.push(Cursor { slots, lineage: None, next: None, request: None, due: now });
+            self.cursor = Cursor::new(ALL_SLOTS);
             self.started = now;
             self.due = Some(now);
         }
@@ -82,20 +92,12 @@ impl Follower {
 
     /// Whether some partition has not answered yet.
     pub(super) fn is_starting(&self) -> bool {
-        self.cursors.iter().any(|cursor| cursor.next.is_none())
+        self.cursor.ranges().any(|range| range.position.is_none())
     }
 
     /// Whether the follower will see every later post to a database's mailbox.
     pub(super) fn covers(&self, database: Database) -> bool {
-        self.cursors.iter().any(|cursor| cursor.next.is_some() && has_mailbox(cursor.slots, database))
-    }
-
-    fn needs(&self, slots: SlotRange) -> bool {
-        match self.feed {
-            Feed::Messages => Database::all().any(|database| has_mailbox(slots, database)),
-            Feed::Roster => has_mailbox(slots, Database::default()),
-            Feed::Expiries => true,
-        }
+        self.cursor.range_of(slot_of(mailbox(database))).is_some_and(|range| range.position.is_some())
     }
 
     /// Sends the polls that are due.
@@ -104,45 +106,27 @@ impl Follower {
         if self.due.is_none_or(|due| now < due) {
             return Ok(());
         }
-        let mut idle: Vec<Cursor> =
-            self.cursors.extract_if(.., |it| it.request.is_none() && it.due <= now).collect();
-        while let Some(mut cursor) = idle.pop() {
-            // The native client fetches the partition map before any request, so without a map any query will do.
-            let mut query = Query::Count { slots: cursor.slots };
-            if let Some(map) = backend.client.map()
-                && let Some(partition) = map.partition_of(cursor.slots.first)
-            {
-                // After a split, a position is valid in both halves.
-                if partition.last < cursor.slots.last {
-                    idle.push(Cursor {
-                        slots: SlotRange { first: Slot(partition.last.0 + 1), ..cursor.slots },
-                        ..cursor
-                    });
-                    cursor.slots.last = partition.last;
-                }
-                if !self.needs(cursor.slots) {
-                    continue;
-                }
-                let lineage = (map.cluster, partition.history);
-                if cursor.lineage.replace(lineage) != Some(lineage) && cursor.next.is_some() {
-                    self.set_running(now, false);
-                    return Err(Gap);
-                }
-                query = Query::Watch {
-                    slots: cursor.slots,
-                    history: partition.history,
-                    pattern: Pattern::Feed(self.feed),
-                    from: cursor.next,
-                    wait_ms: cursor.next.map_or(0, |_| WAIT_MS),
-                };
+        self.paused.extract_if(.., |(_, at)| *at <= now).for_each(|(tag, _)| self.cursor.resume(tag));
+        self.due = self.paused.first().map(|(_, at)| *at);
+        let feed = self.feed;
+        let owner = |number| Owner::PubSub(PubSubRequest::Poll(feed, number));
+        while let Some(map) = backend.client.map() {
+            if !self.cursor.belongs_to(map) {
+                self.set_running(now, false);
+                return Err(Gap);
             }
-            self.last_request += 1;
-            self.cursors.push(Cursor { request: Some(self.last_request), ..cursor });
-            let owner = Owner::PubSub(PubSubRequest::Poll(self.feed, self.last_request));
-            backend.submit(owner, Request::Query(query), now + POLL_TIMEOUT);
+            let Some(range) = self.cursor.take_due(map) else { return Ok(()) };
+            if has_feed(range.slots(), feed) {
+                self.last_request += 1;
+                range.state = Some(self.last_request);
+                let request = Request::Query(range.query(Pattern::Feed(feed), WAIT_MS));
+                backend.submit(owner(self.last_request), request, now + POLL_TIMEOUT);
+            } else {
+                let tag = range.tag();
+                self.cursor.remove(tag);
+            }
         }
-        self.due =
-            self.cursors.iter().filter(|cursor| cursor.request.is_none()).map(|cursor| cursor.due).min();
+        backend.submit(owner(MAP_REQUEST), map_request(), now + POLL_TIMEOUT);
         Ok(())
     }
 
@@ -152,30 +136,34 @@ impl Follower {
         request: u64,
         outcome: Outcome,
     ) -> Result<Option<Page>, Gap> {
-        let Some(cursor) = self.cursors.iter_mut().find(|cursor| cursor.request == Some(request)) else {
-            return Ok(None);
-        };
-        let mut page = None;
-        cursor.request = None;
-        cursor.due = now;
-        match (outcome, cursor.lineage) {
-            (Ok(Answer::Response(Response::Changes { next, events })), Some(lineage)) => {
-                let is_first = cursor.next.replace(next).is_none();
-                page = Some(Page {
-                    slots: cursor.slots,
-                    events,
-                    next: Position { lineage, index: next },
-                    is_first,
-                });
+        if request == MAP_REQUEST && self.is_running() {
+            let has_map = matches!(outcome, Ok(_) | Err(Failure::Split));
+            self.due = earliest([self.due, Some(if has_map { now } else { now + RETRY_PAUSE })]);
+        }
+        let cluster = self.cursor.cluster;
+        let range = self.cursor.ranges_mut().find(|range| range.state == Some(request));
+        let Some((range, cluster)) = range.zip(cluster) else { return Ok(None) };
+        let tag = range.tag();
+        range.state = None;
+        let is_first = range.position.is_none();
+        let page = match range.read(outcome) {
+            Ok(Step::Changes { events, next: (history, index), .. }) => {
+                let next = Position { lineage: (cluster, history), index };
+                Some(Page { slots: range.slots(), events, next, is_first })
             }
-            (Ok(Answer::Response(Response::HistoryLost)), _) if cursor.next.is_some() => {
+            Ok(Step::Split) => None,
+            Ok(Step::Gap) => {
                 self.set_running(now, false);
                 return Err(Gap);
             }
-            (Ok(Answer::Response(Response::Count(_))) | Err(Failure::Split), _) => {}
-            _ => cursor.due = now + RETRY_PAUSE,
-        }
-        self.due = earliest([self.due, Some(cursor.due)]);
+            Ok(Step::NotBegun) | Err(_) => {
+                self.paused.push((tag, now + RETRY_PAUSE));
+                self.due = earliest([self.due, Some(now + RETRY_PAUSE)]);
+                return Ok(None);
+            }
+        };
+        self.cursor.resume(tag);
+        self.due = Some(now);
         Ok(page)
     }
 }
