@@ -39,6 +39,7 @@ mod transfer;
 mod turns;
 mod types;
 mod views;
+mod waiting;
 mod waits;
 mod watchers;
 

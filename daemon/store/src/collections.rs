@@ -41,12 +41,9 @@ mod garbage;
 mod hidden;
 mod strings;
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use haystack_wire::message::data::{Action, Op};
 use haystack_wire::message::rows::{Base, Head, Index, Row};
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::deadlines::Deadlines;
 use crate::layout::{Collection, CollectionId, RowKey};
@@ -229,22 +226,13 @@ impl<'a> Collections<'a> {
     }
 }
 
-/// The hash by which [`Editor::take_edits`] reports a key.
-pub fn edit_hash(key: &[u8]) -> u64 {
-    xxh3_64(key)
-}
-
 /// Creates, edits and deletes collections.
 #[derive(Debug, Default)]
-pub struct Editor {
+pub(crate) struct Editor {
     /// The number in the next collection's ID. It is 0 exactly if the tables of collections are empty.
     pub(super) next_number: u64,
     /// The work that the current entry has spent on freeing the small collections that it deletes.
     freed_at_once: u64,
-    /// The hashes of the recently edited collections, while clients of a leader wait for edits. Not replicated.
-    edits: Option<BTreeSet<u64>>,
-    /// Whether a flush has deleted keys during that time.
-    has_flushed: bool,
 }
 
 impl Editor {
@@ -262,31 +250,6 @@ impl Editor {
         self.freed_at_once = 0;
         if Table::COLLECTIONS.iter().all(|table| rows.table(*table).len() == 0) {
             self.next_number = 0;
-        }
-    }
-
-    /// The keys that were edited since the last call. The first call starts the tracking.
-    pub fn take_edits(&mut self) -> BTreeSet<u64> {
-        self.edits.replace(BTreeSet::new()).unwrap_or_default()
-    }
-
-    /// Stops recording edits, and drops those recorded so far.
-    pub fn stop_tracking_edits(&mut self) {
-        self.edits = None;
-    }
-
-    /// Whether a flush has deleted keys since the last call, while edits were tracked.
-    pub fn take_flush(&mut self) -> bool {
-        core::mem::take(&mut self.has_flushed)
-    }
-
-    pub(crate) const fn note_flush(&mut self) {
-        self.has_flushed = self.edits.is_some();
-    }
-
-    pub(crate) fn note_edit(&mut self, key: &[u8]) {
-        if let Some(edits) = &mut self.edits {
-            edits.insert(edit_hash(key));
         }
     }
 }

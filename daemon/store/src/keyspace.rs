@@ -175,7 +175,6 @@ impl Keyspace {
                 }
             }
             Change::Edit(edit) => {
-                self.editor.note_edit(key);
                 self.editor.edit(&mut self.rows, key, edit);
                 self.touch_collection(key, deadline, edit.expiry);
             }

@@ -19,7 +19,7 @@ use haystack_wire::message::data::{Call, unstamp};
 
 use crate::admit::{Admitted, Admitter};
 use crate::backups::Backups;
-use crate::collections::{Collections, Editor};
+use crate::collections::Collections;
 use crate::defrag::Defrag;
 use crate::digest::Digest;
 use crate::keyspace::Keyspace;
@@ -95,11 +95,6 @@ impl Store {
     /// Reads collections.
     pub const fn collections(&self) -> Collections<'_> {
         self.keys.collections()
-    }
-
-    /// Tracks edits of collections.
-    pub const fn editor(&mut self) -> &mut Editor {
-        &mut self.keys.editor
     }
 
     /// Reads the watch history and the feeds.

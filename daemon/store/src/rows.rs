@@ -49,7 +49,7 @@ pub struct Rows {
     pub(super) work: u64,
     /// The entry being applied, if it is long and has a buffer to itself.
     pub(super) long_entry: Option<Bytes>,
-    /// While this is set, it gets every change to a user's record or deadline.
+    /// While this is set, it gets the changes to users' records and deadlines.
     pub journal: Option<Box<Journal>>,
     /// `None` unless the cluster has cache rules.
     pub(super) caches: Option<Box<Caches>>,
@@ -269,6 +269,9 @@ impl Rows {
         if let Some(journal) = &mut self.journal
             && matches!(table, None | Some(Table::Deadlines))
             && (is_put || old.is_some())
+            && (journal.lists_all
+                || old.is_some_and(|(_, len)| len == 0)
+                || value.is_some_and(|it| it.value().is_empty()))
         {
             journal.note(key, version.index);
         }
@@ -355,6 +358,7 @@ impl Rows {
         }
         if let Some(journal) = &mut self.journal
             && matches!(effect, Effect::Written | Effect::Deleted { previous: Some(_) })
+            && (journal.lists_all || old_len == Some(0))
         {
             journal.note(key, version.index);
         }

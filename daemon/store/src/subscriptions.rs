@@ -55,6 +55,18 @@ impl<T> ByPattern<T> {
         map.entry(bytes).or_insert_with(|| new(copy))
     }
 
+    /// Removes a pattern.
+    pub fn remove(&mut self, pattern: &Pattern) {
+        match pattern {
+            Pattern::Key(key) => drop(self.keys.remove(key)),
+            Pattern::Feed(feed) => drop(self.feeds.remove(feed)),
+            Pattern::Prefix(prefix) => {
+                self.prefixes.get_mut(&prefix.len()).and_then(|map| map.remove(prefix));
+                self.prefixes.retain(|_, map| !map.is_empty());
+            }
+        }
+    }
+
     /// Whether any pattern matches a key.
     #[inline(never)]
     pub fn matches(&self, key: &[u8]) -> bool {

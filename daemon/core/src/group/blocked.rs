@@ -1,13 +1,12 @@
-//! Confirmed reads that wait at the leader for a key to be unlocked, or for a tick (a log entry that advances the
-//! partition's clock).
+//! Confirmed reads that wait at the leader for a key to be unlocked, for a tick (a log entry that advances the partition's
+//! clock), or for the next period of the [budget for rows](super::fetches).
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::{Outcome, Refusal};
-use haystack_wire::time::earliest;
 
 use super::Machine;
 use super::context::Context;
@@ -15,6 +14,7 @@ use super::fetches::Fetches;
 use super::reads::{Read, Target};
 use super::serve::{Unserved, evaluate, note_found};
 use super::types::WAIT_MAX;
+use super::waiting::{Awaited, Ticket, Waiter, Waiting};
 use crate::store::Obstacle;
 
 /// How long after its arrival a read may wait for a tick. The limit is generous because each retry of a refused read
@@ -29,111 +29,99 @@ const WAITERS_MAX: usize = 1024;
 const BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
-pub(super) struct Waiter {
-    pub(super) read: Read,
+pub(super) struct BlockedRead {
+    target: Target,
     /// The partition's clock when the read was first tried.
     time: u64,
-    obstacle: Obstacle,
-}
-
-impl Waiter {
-    fn deadline(&self) -> Instant {
-        self.read.reply_to.received
-            + match self.obstacle {
-                Obstacle::Lock(_) => WAIT_MAX,
-                Obstacle::EarlierLock(..) => COUNT_WAIT_MAX,
-                Obstacle::Clock(_) => TICK_WAIT_MAX,
-            }
-    }
+    /// `None` if the read exceeds the budget for rows.
+    obstacle: Option<Obstacle>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Blocked {
-    waiters: VecDeque<Waiter>,
+    reads: BTreeMap<Ticket, BlockedRead>,
     bytes: usize,
-    /// The earliest deadline of the waiting requests.
-    deadline: Option<Instant>,
-    /// The applied index when the waiting requests were last checked.
+    /// The applied index when the reads were last checked.
     checked: LogIndex,
-    pub(super) fetches: Fetches,
+    fetches: Fetches,
 }
 
 impl Blocked {
+    pub(super) fn is_empty(&self) -> bool {
+        self.reads.is_empty()
+    }
+
+    /// When the budget for rows is renewed, if reads may be waiting for that.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        earliest([self.deadline, self.fetches.poll_timeout()])
+        (!self.is_empty() && self.fetches.is_busy()).then_some(self.fetches.period_end)
     }
 
-    fn push(&mut self, waiter: Waiter) {
-        self.bytes += waiter.read.target.bytes();
-        self.deadline = Some(self.deadline.map_or(waiter.deadline(), |at| at.min(waiter.deadline())));
-        self.waiters.push_back(waiter);
+    pub(super) fn remove(&mut self, ticket: Ticket) -> Option<BlockedRead> {
+        self.reads.remove(&ticket).inspect(|read| self.bytes -= read.target.bytes())
     }
 
-    pub(super) fn take(&mut self) -> VecDeque<Waiter> {
-        self.bytes = 0;
-        self.deadline = None;
-        std::mem::take(&mut self.waiters)
-    }
-
-    /// Queues a blocked request, or refuses it if the queue is full.
-    fn block(&mut self, cx: &mut Context<'_>, waiter: Waiter) {
-        // One stuck lock holds up all counts, which must leave room for the reads of other keys.
-        let divisor = if matches!(waiter.obstacle, Obstacle::EarlierLock(..)) { 2 } else { 1 };
-        let is_full = self.waiters.len() >= WAITERS_MAX / divisor
-            || self.bytes + waiter.read.target.bytes() > BYTES_MAX / divisor;
-        let lacks_tick = matches!(waiter.obstacle, Obstacle::Clock(time) if !cx.clock.advance_clock_to(cx.now, cx.replica, time));
+    /// Queues a blocked read, or refuses it if the queue is full.
+    fn block(
+        &mut self,
+        cx: &mut Context<'_>,
+        waiting: &mut Waiting,
+        Read { reply_to, id, target }: Read,
+        time: u64,
+        obstacle: Option<Obstacle>,
+    ) {
+        // One stuck lock holds up all counts, and a spent budget all ranges. They must leave room for the reads of other keys.
+        let (deadline, divisor) = match obstacle {
+            Some(Obstacle::Lock(_)) => (reply_to.received + WAIT_MAX, 1),
+            Some(Obstacle::Clock(_)) => (reply_to.received + TICK_WAIT_MAX, 1),
+            Some(Obstacle::EarlierLock(..)) => (reply_to.received + COUNT_WAIT_MAX, 2),
+            // Even a read whose round was slow gets a chance in the next period.
+            None => (self.fetches.period_end.max(reply_to.received + WAIT_MAX), 2),
+        };
+        let bytes = self.bytes + target.bytes();
+        let is_full = self.reads.len() >= WAITERS_MAX / divisor || bytes > BYTES_MAX / divisor;
+        let lacks_tick = matches!(obstacle, Some(Obstacle::Clock(time)) if !cx.clock.advance_clock_to(cx.now, cx.replica, time));
         if is_full || lacks_tick {
-            cx.refuse(waiter.read.reply_to, waiter.read.id, Refusal::Overloaded);
+            cx.refuse(reply_to, id, Refusal::Overloaded);
         } else {
-            self.push(waiter);
+            let ticket = waiting.insert(deadline, Waiter { reply_to, id, awaited: Awaited::Obstacle });
+            self.reads.insert(ticket, BlockedRead { target, time, obstacle });
+            self.bytes = bytes;
         }
     }
 
-    /// Resumes the requests whose obstacle is gone, in the order of their arrival, and refuses those that have waited too long.
+    /// Resumes the reads whose obstacle is gone, in the order of their deadlines.
     #[inline]
-    pub(super) fn unblock(&mut self, cx: &mut Context<'_>) {
-        if self.fetches.renew(cx.now) {
-            self.resume_fetches(cx);
-        }
-        let applied = cx.replica.broadcast.applied();
-        if self.deadline.is_some_and(|at| at <= cx.now || self.checked != applied) {
-            self.checked = applied;
-            self.check_waiters(cx);
+    pub(super) fn unblock(&mut self, cx: &mut Context<'_>, waiting: &mut Waiting) {
+        let is_renewed = self.fetches.renew(cx.now);
+        if !self.is_empty() && (is_renewed || self.checked != cx.replica.broadcast.applied()) {
+            self.check_reads(cx, waiting);
         }
     }
 
     #[inline(never)]
-    fn resume_fetches(&mut self, cx: &mut Context<'_>) {
-        while let Some((read, time)) = self.fetches.pop_ready() {
-            self.serve_read(cx, read, time);
-        }
-        while let Some((read, _)) = self.fetches.pop_overdue(cx.now) {
-            cx.refuse(read.reply_to, read.id, Refusal::Overloaded);
-        }
-    }
-
-    #[inline(never)]
-    fn check_waiters(&mut self, cx: &mut Context<'_>) {
-        for waiter in self.take() {
+    fn check_reads(&mut self, cx: &mut Context<'_>, waiting: &mut Waiting) {
+        self.checked = cx.replica.broadcast.applied();
+        // A read that is blocked again gets a new ticket, which this pass does not visit.
+        for ticket in Vec::from_iter(self.reads.keys().copied()) {
             let Some(store) = cx.replica.store() else { return };
-            let is_blocked = match &waiter.obstacle {
-                Obstacle::Lock(key) => store.locks().is_locked(key),
-                Obstacle::EarlierLock(key, end) => store.locks().is_locked_before(key, *end),
-                Obstacle::Clock(time) => store.clock() < *time,
+            let is_blocked = match &self.reads[&ticket].obstacle {
+                Some(Obstacle::Lock(key)) => store.locks().is_locked(key),
+                Some(Obstacle::EarlierLock(key, end)) => store.locks().is_locked_before(key, *end),
+                Some(Obstacle::Clock(time)) => store.clock() < *time,
+                None => self.fetches.is_busy(),
             };
-            if !is_blocked {
-                self.serve_read(cx, waiter.read, waiter.time);
-            } else if cx.now < waiter.deadline() {
-                self.push(waiter);
-            } else {
-                cx.refuse(waiter.read.reply_to, waiter.read.id, Refusal::Overloaded);
+            if !is_blocked
+                && let Some(BlockedRead { target, time, .. }) = self.remove(ticket)
+                && let Some(Waiter { reply_to, id, .. }) = waiting.remove(ticket)
+            {
+                self.serve_read(cx, waiting, Read { reply_to, id, target }, time);
             }
         }
     }
 
     /// Serves a confirmed read, or queues it if it is blocked. A queued read needs no new read round, since reading any
     /// later decided state is still linearizable.
-    pub(super) fn serve_read(&mut self, cx: &mut Context<'_>, read: Read, time: u64) {
+    pub(super) fn serve_read(&mut self, cx: &mut Context<'_>, waiting: &mut Waiting, read: Read, time: u64) {
         let Read { reply_to, id, ref target } = read;
         // Once the view has ended, the next view may accept writes, so this store may be stale.
         let store =
@@ -155,12 +143,8 @@ impl Blocked {
             Err(Unserved::Refused(refusal)) => {
                 cx.reply(reply_to, id, Outcome::Refused(cx.replica.with_epoch(refusal)))
             }
-            Err(Unserved::Busy) => {
-                if !self.fetches.defer(read, time) {
-                    cx.refuse(reply_to, id, Refusal::Overloaded);
-                }
-            }
-            Err(Unserved::Blocked(obstacle)) => self.block(cx, Waiter { read, time, obstacle }),
+            Err(Unserved::Busy) => self.block(cx, waiting, read, time, None),
+            Err(Unserved::Blocked(obstacle)) => self.block(cx, waiting, read, time, Some(obstacle)),
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Limits the rows that a leader reads at a time, so that many large ranges cannot delay its heartbeats.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -10,8 +9,6 @@ use haystack_wire::message::data::{Observed, Response, TRANSACTION_BYTES_MAX, Wa
 use haystack_wire::message::fetch::Selector;
 use haystack_wire::message::rows::{ROW_BYTES_MAX, Select, Selection};
 
-use super::reads::Read;
-use super::types::WAIT_MAX;
 use crate::store::{FETCH_BYTES_MAX, FetchBudget, LongStrings, Store};
 
 /// The budget is renewed at the end of a loop iteration, but at most this often.
@@ -21,9 +18,6 @@ const PERIOD_BYTES: usize = FETCH_BYTES_MAX * 3 / 4;
 /// After that, the period serves only reads up to this size, for as many bytes again.
 const SMALL_BYTES_MAX: usize = 32 << 10;
 const SMALL_ROWS_MAX: u64 = 256;
-/// The most reads that wait for a later period, and the most bytes of their requests.
-const DEFERRED_MAX: usize = 1024;
-const DEFERRED_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
@@ -31,10 +25,7 @@ pub(super) struct Fetches {
     spent: usize,
     /// The bytes that small reads have added since `spent` reached its limit.
     spent_on_small: usize,
-    period_end: Instant,
-    /// The reads that exceeded the budget, each with the partition's clock when it was first tried.
-    deferred: VecDeque<(Read, u64)>,
-    deferred_bytes: usize,
+    pub(super) period_end: Instant,
 }
 
 impl Fetches {
@@ -50,7 +41,7 @@ impl Fetches {
     ) -> Option<Response> {
         let strings = LongStrings::take(&mut keys, selections);
         let used: usize = keys.iter().map(Observed::encoded_len).sum();
-        let is_busy = self.spent >= PERIOD_BYTES;
+        let is_busy = self.is_busy();
         // Trying a long range would only waste the budget of the small reads.
         let is_long = |it: &Selection| match it.select {
             Select::Range { count, .. } => count > SMALL_ROWS_MAX,
@@ -88,15 +79,9 @@ impl Fetches {
         (!is_busy || !budget.is_exceeded).then_some(Response::Fetched { at, keys, excerpts })
     }
 
-    /// Queues a read, and returns false if the queue is full.
-    pub(super) fn defer(&mut self, read: Read, time: u64) -> bool {
-        let bytes = self.deferred_bytes + read.target.bytes();
-        let fits = self.deferred.len() < DEFERRED_MAX && bytes <= DEFERRED_BYTES_MAX;
-        if fits {
-            self.deferred_bytes = bytes;
-            self.deferred.push_back((read, time));
-        }
-        fits
+    /// Whether the period serves no more large reads.
+    pub(super) const fn is_busy(&self) -> bool {
+        self.spent >= PERIOD_BYTES
     }
 
     /// Starts a new period if one is due, and returns whether it did.
@@ -109,23 +94,5 @@ impl Fetches {
             self.period_end = now + PERIOD;
         }
         is_due
-    }
-
-    /// The oldest deferred read, if the period can still serve a large one.
-    pub(super) fn pop_ready(&mut self) -> Option<(Read, u64)> {
-        if self.spent < PERIOD_BYTES { self.pop() } else { None }
-    }
-
-    /// The oldest deferred read, if it has waited too long.
-    pub(super) fn pop_overdue(&mut self, now: Instant) -> Option<(Read, u64)> {
-        if self.deferred.front()?.0.reply_to.received + WAIT_MAX <= now { self.pop() } else { None }
-    }
-
-    pub(super) fn pop(&mut self) -> Option<(Read, u64)> {
-        self.deferred.pop_front().inspect(|(read, _)| self.deferred_bytes -= read.target.bytes())
-    }
-
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        (!self.deferred.is_empty()).then_some(self.period_end)
     }
 }

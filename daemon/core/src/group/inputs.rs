@@ -366,7 +366,7 @@ impl Group {
         if self.large.has_work(&self.replica) {
             self.advance_large_commits(now, sink);
         }
-        self.with_requests(now, sink, Requests::expire_waits);
+        self.with_requests(now, sink, Requests::expire_waiting);
         if self.with_requests(now, sink, Requests::start_read_round) {
             self.pump(now, sink);
         }
@@ -376,7 +376,7 @@ impl Group {
             self.pump(now, sink);
             self.with_requests(now, sink, Requests::unblock);
         }
-        self.with_requests(now, sink, Requests::wake_watchers);
+        self.with_requests(now, sink, Requests::wake);
         if let Machine::Data(store) = &mut self.replica.machine {
             self.transfer.free_later(store.take_discarded());
         }
@@ -416,11 +416,9 @@ impl Group {
             self.splitter.poll_timeout(),
             self.leads().then_some(self.requests.proposals.poll_timeout()),
             self.reconfiguration.poll_timeout(&self.replica),
-            self.requests.next_turn_timeout(),
-            self.requests.next_wait_timeout(),
+            self.requests.poll_timeout(),
             self.store().filter(|store| store.clock() != 0).and_then(|_| {
                 earliest([
-                    self.requests.poll_timeout(),
                     self.clock.poll_timeout(&self.replica),
                     self.resolver.poll_timeout(&self.replica),
                     self.large.poll_timeout(&self.replica),

@@ -33,12 +33,13 @@ use super::replica::Replica;
 use super::resolver::Resolver;
 use super::trackers::Trackers;
 use super::turns::{Attempt, Turns, Work, Writer, resubmit};
-use super::waits::{Wait, Waits};
+use super::waiting::{Awaited, Waiter, Waiting};
+use super::waits::Waits;
 use super::watchers::{Watch, Watchers, typed_changes};
 use super::{Handled, Machine, ReplyTo, Sink};
 use crate::broadcast::ProposeError;
 use crate::mutation::{mutate, mutated};
-use crate::store::{Admission, Admitted, Limits};
+use crate::store::{Admission, Admitted, Journal, Limits};
 
 /// A draining large commit may announce this many overdrafts of growth beyond the memory limit.
 const STAGING_OVERDRAFTS: u64 = 8;
@@ -50,6 +51,8 @@ const STAGING_DIVISOR: u64 = 4;
 const WANTED_ROOM_MIN: i64 = 4 << 10;
 /// Writes that crowd each other out ask for up to one part in this many of the attainable bytes.
 const CROWDED_DIVISOR: i64 = 3;
+/// One flush times out about this many waiting requests. A `Wait` query counts once for each of its keys.
+const TIMEOUTS_MAX: usize = 4096;
 
 /// Bytes by which a partition may grow. Negative if a node is over its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,14 +123,14 @@ struct Submission<'a> {
 pub(super) struct Requests {
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
+    waiting: Waiting,
     blocked: Blocked,
     /// `None` unless a writer has recently held or waited for a key.
     turns: Option<Box<Turns>>,
     /// `None` once the entries that guards were checked against are applied.
     guards: Option<Box<Guards>>,
     pub(super) watchers: Watchers,
-    /// `None` unless clients wait for collections.
-    waits: Option<Box<Waits>>,
+    waits: Waits,
     /// `None` unless clients cache keys.
     trackers: Option<Box<Trackers>>,
     /// The indexes of this leader's `Subscribe` entries. Applied entries are dropped when another entry is added.
@@ -143,14 +146,15 @@ pub(super) struct Requests {
 
 impl Requests {
     pub(super) fn new(now: Instant, session_ttl: Duration, ceiling: u64) -> Self {
-        let (reads, blocked, watchers) = Default::default();
+        let (reads, waiting, blocked, watchers, waits) = Default::default();
         Self {
             proposals: Proposals::new(now, session_ttl),
             reads,
+            waiting,
             blocked,
             turns: None,
             guards: None,
-            waits: None,
+            waits,
             trackers: None,
             watchers,
             subscribes: VecDeque::new(),
@@ -200,10 +204,11 @@ impl Requests {
             }
             Ok(Query::Wait { keys, wait_ms }) => {
                 if let Err(refusal) =
-                    self.waits.get_or_insert_default().on_wait(cx, reply_to, id, &keys, wait_ms)
+                    self.waits.on_wait(cx, &mut self.waiting, (reply_to, id), &keys, wait_ms)
                 {
                     return cx.refuse(reply_to, id, refusal);
                 }
+                self.keep_journal(cx.replica);
             }
             Ok(Query::Watch { history, .. } | Query::ChangesTyped { history, .. })
                 if history != cx.replica.history() =>
@@ -217,9 +222,8 @@ impl Requests {
                 }
             }
             Ok(Query::Watch { slots, pattern, from, wait_ms, .. }) => {
-                if let Some(subscribe) =
-                    self.watchers.on_watch(cx, reply_to, id, Watch { slots, pattern, from, wait_ms })
-                {
+                let watch = Watch { slots, pattern, from, wait_ms };
+                if let Some(subscribe) = self.watchers.on_watch(cx, &mut self.waiting, reply_to, id, watch) {
                     self.on_command(cx, reply_to, id, &subscribe, || false);
                 }
             }
@@ -235,17 +239,17 @@ impl Requests {
         id: u64,
         request: &Bytes,
     ) -> Handled {
-        let (Ok(request), Machine::Data(store)) =
-            (decode_whole(request, "track request"), &mut cx.replica.machine)
-        else {
+        self.read_journal(cx);
+        let (Ok(request), Some(store)) = (decode_whole(request, "track request"), cx.replica.store()) else {
             return cx.refuse(reply_to, id, Refusal::Malformed);
         };
         let trackers =
-            self.trackers.get_or_insert_with(|| Box::new(Trackers::start(cx.now, store, self.ceiling)));
-        match trackers.on_request(cx, (reply_to, id), request) {
-            Ok(()) => Handled::Taken,
-            Err(refusal) => cx.refuse(reply_to, id, refusal),
+            self.trackers.get_or_insert_with(|| Box::new(Trackers::new(cx.now, store, self.ceiling)));
+        if let Err(refusal) = trackers.on_request(cx, &mut self.waiting, (reply_to, id), request) {
+            cx.refuse(reply_to, id, refusal);
         }
+        self.keep_journal(cx.replica);
+        Handled::Taken
     }
 
     pub(super) fn is_reserved(&self, now: Instant, key: &[u8]) -> bool {
@@ -275,7 +279,7 @@ impl Requests {
             KeyRequest::Fetch { is_peek: true, keys, selections } if cx.replica.is_settled() => {
                 let time = cx.clock.time(cx.now, cx.replica);
                 let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
-                self.blocked.serve_read(cx, read, time);
+                self.blocked.serve_read(cx, &mut self.waiting, read, time);
             }
             KeyRequest::Take { turn, hold, keys, selections }
                 if self.turns.as_ref().is_none_or(|turns| turns.may_take(turn, &keys)) =>
@@ -379,7 +383,7 @@ impl Requests {
             self.turns.as_ref().is_some_and(|turns| turns.is_reserved(cx.now, key))
                 || self.turns.as_ref().is_some_and(|turns| turns.holds_scope_of(key))
                     && !mutated!(cx.replica, AdditionIgnoresScope)
-                || self.waits.as_ref().is_some_and(|waits| waits.has_key(key))
+                || self.waits.has_key(key)
                 || self.guards.get_or_insert_default().has_transaction_on(cx.replica, key)
         })
     }
@@ -691,7 +695,7 @@ impl Requests {
             match read.target {
                 Target::Turn(turn) => self.turns.iter_mut().for_each(|turns| turns.confirm(turn)),
                 Target::Scopes(turn, since) => self.answer_check(cx, &read, turn, since),
-                _ => self.blocked.serve_read(cx, read, time),
+                _ => self.blocked.serve_read(cx, &mut self.waiting, read, time),
             }
         }
         self.reads.reuse(asked.reads);
@@ -700,58 +704,95 @@ impl Requests {
     /// Resumes blocked requests, and returns whether any reads remain blocked.
     #[inline]
     pub(super) fn unblock(&mut self, cx: &mut Context<'_>) -> bool {
-        self.blocked.unblock(cx);
+        self.blocked.unblock(cx, &mut self.waiting);
         self.guards.take_if(|guards| guards.end <= cx.replica.broadcast.applied());
         if let Some(turns) = &mut self.turns {
-            turns.advance(cx, &mut self.blocked);
+            turns.advance(cx, &mut self.blocked, &mut self.waiting);
             self.turns.take_if(|turns| turns.is_idle());
         }
-        self.blocked.poll_timeout().is_some()
+        !self.blocked.is_empty()
+    }
+
+    /// Answers the long polls whose keys have changed.
+    #[inline]
+    pub(super) fn wake(&mut self, cx: &mut Context<'_>) {
+        self.watchers.wake(cx, &mut self.waiting);
+        if self.trackers.is_some() || cx.replica.store().is_some_and(|store| store.rows().journal.is_some()) {
+            self.read_journal(cx);
+        }
+    }
+
+    /// Passes the store's list of changed keys to the `Wait` queries and the trackers.
+    fn read_journal(&mut self, cx: &mut Context<'_>) {
+        let Machine::Data(store) = &mut cx.replica.machine else { return };
+        // A store without a journal has replaced the one that the trackers knew.
+        let mut journal = store.rows_mut().journal.take().unwrap_or_else(|| Box::new(Journal::with_gap()));
+        self.waits.wake(cx, &mut self.waiting, &journal);
+        if let Some(trackers) = &mut self.trackers {
+            trackers.report_changes(cx, &mut self.waiting, &journal);
+        }
+        self.trackers.take_if(|trackers| trackers.is_empty());
+        if let Machine::Data(store) = &mut cx.replica.machine {
+            journal.clear();
+            store.rows_mut().journal = Some(journal);
+        }
+        self.keep_journal(cx.replica);
+    }
+
+    /// Makes the store list the changes that the `Wait` queries and the trackers need, and no others.
+    fn keep_journal(&self, replica: &mut Replica) {
+        let Machine::Data(store) = &mut replica.machine else { return };
+        if self.trackers.is_none() && self.waits.is_empty() {
+            store.rows_mut().journal = None;
+        } else {
+            store.rows_mut().journal.get_or_insert_default().lists_all = self.trackers.is_some();
+        }
+    }
+
+    /// Ends the waiting requests whose deadline has passed.
+    #[inline]
+    pub(super) fn expire_waiting(&mut self, cx: &mut Context<'_>) {
+        if self.waiting.poll_timeout().is_some_and(|deadline| deadline <= cx.now) {
+            // A request whose event has come must not time out.
+            self.blocked.unblock(cx, &mut self.waiting);
+            self.wake(cx);
+            self.time_out(cx);
+        }
+    }
+
+    #[inline(never)]
+    fn time_out(&mut self, cx: &mut Context<'_>) {
+        let mut work = 0;
+        while work < TIMEOUTS_MAX
+            && let Some((ticket, Waiter { reply_to, id, awaited })) = self.waiting.pop_overdue(cx.now)
+        {
+            work += if let Awaited::Version(hashes) = &awaited { hashes.len() } else { 1 };
+            match awaited {
+                Awaited::Obstacle => {
+                    self.blocked.remove(ticket);
+                    cx.refuse(reply_to, id, Refusal::Overloaded);
+                }
+                Awaited::Change(pattern) => {
+                    let response = self.watchers.time_out(cx.replica, ticket, &pattern);
+                    cx.reply(reply_to, id, response.into());
+                }
+                Awaited::Version(hashes) => {
+                    self.waits.remove(ticket, &hashes);
+                    self.on_read(cx, reply_to, id, Target::WaitTimeout);
+                }
+                Awaited::Invalidation => _ = self.on_read(cx, reply_to, id, Target::WaitTimeout),
+            }
+        }
     }
 
     #[inline]
-    pub(super) fn wake_watchers(&mut self, cx: &mut Context<'_>) {
-        self.watchers.wake_watchers(cx);
-        if let Some(trackers) = &mut self.trackers {
-            trackers.report_changes(cx);
-            if let (true, Machine::Data(store)) = (trackers.is_empty(), &mut cx.replica.machine) {
-                store.rows_mut().journal = None;
-                self.trackers = None;
-            }
-        }
-        let Some(waits) = &mut self.waits else { return };
-        waits.wake(cx);
-        if let (None, Machine::Data(store)) = (waits.poll_timeout(), &mut cx.replica.machine) {
-            store.editor().stop_tracking_edits();
-            self.waits = None;
-        }
-    }
-
-    #[inline]
-    pub(super) fn expire_waits(&mut self, cx: &mut Context<'_>) {
-        if let Some(trackers) = &mut self.trackers {
-            for (reply_to, id) in trackers.take_overdue(cx.now) {
-                self.on_read(cx, reply_to, id, Target::WaitTimeout);
-            }
-        }
-        let Some(waits) = &mut self.waits else { return };
-        for Wait { reply_to, id, .. } in waits.take_overdue(cx.now) {
-            self.on_read(cx, reply_to, id, Target::WaitTimeout);
-        }
-    }
-
-    pub(super) fn next_wait_timeout(&self) -> Option<Instant> {
-        let of_trackers = self.trackers.as_ref().map(|trackers| trackers.poll_timeout());
-        earliest([self.waits.as_ref().and_then(|waits| waits.poll_timeout()), of_trackers])
-    }
-
-    /// The earliest deadline of a blocked read or a watch.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        earliest([self.blocked.poll_timeout(), self.watchers.poll_timeout()])
-    }
-
-    pub(super) fn next_turn_timeout(&self) -> Option<Instant> {
-        self.turns.as_ref()?.poll_timeout()
+        earliest([
+            self.waiting.poll_timeout(),
+            self.blocked.poll_timeout(),
+            self.turns.as_ref().and_then(|turns| turns.poll_timeout()),
+            self.trackers.as_ref().map(|trackers| trackers.poll_timeout()),
+        ])
     }
 
     pub(super) fn expire_sessions(&mut self, now: Instant, replica: &mut Replica, resolver: &mut Resolver) {
@@ -774,7 +815,7 @@ impl Requests {
         self.refuse_waiting(replica, &Refusal::NotLeader, sink);
     }
 
-    /// Refuses the reads, the watches and the queued writers, and drops all turns and trackers.
+    /// Refuses the reads, the waiting requests and the queued writers, and drops all turns and trackers.
     pub(super) fn refuse_waiting(&mut self, replica: &Replica, why: &Refusal, sink: &mut Sink) {
         // Another leader may replace the unapplied entries.
         self.guards = None;
@@ -784,23 +825,10 @@ impl Requests {
         for read in self.reads.drain().filter(|read| !matches!(read.target, Target::Turn(_))) {
             replica.refuse(read.reply_to, read.id, why.clone(), sink);
         }
-        while let Some((read, _)) = self.blocked.fetches.pop() {
-            replica.refuse(read.reply_to, read.id, why.clone(), sink);
+        for waiter in self.waiting.drain() {
+            replica.refuse(waiter.reply_to, waiter.id, why.clone(), sink);
         }
-        for wait in self.waits.iter_mut().flat_map(|waits| waits.take_all()) {
-            replica.refuse(wait.reply_to, wait.id, why.clone(), sink);
-        }
-        for (reply_to, id) in self.trackers.iter_mut().flat_map(|trackers| trackers.clear()) {
-            replica.refuse(reply_to, id, why.clone(), sink);
-        }
-        for read in self.blocked.take().into_iter().map(|waiter| waiter.read) {
-            replica.refuse(read.reply_to, read.id, why.clone(), sink);
-        }
-        for poll in
-            self.watchers.take_until(Instant::from_nanos(u64::MAX)).into_iter().flat_map(|(_, polls)| polls)
-        {
-            replica.refuse(poll.reply_to, poll.id, why.clone(), sink);
-        }
+        (self.blocked, self.watchers, self.waits, self.trackers) = Default::default();
     }
 }
 

@@ -13,16 +13,18 @@ use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::COUNTER_LIMIT;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
-use haystack_wire::message::data::{Event, EventKind, Response, UNCOMMITTED, WATCH_WAIT_MAX_MS};
+use haystack_wire::message::data::{Event, EventKind, Response, UNCOMMITTED};
 use haystack_wire::message::tracking::{
     BATCH_BYTES, BATCH_KEYS_MAX, CachedKey, Prefixes, Step, TrackRequest,
 };
 use haystack_wire::slot::SLOTS;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
+use super::ReplyTo;
 use super::context::Context;
-use super::{Machine, ReplyTo};
+use super::waiting::{Awaited, Ticket, Waiter, Waiting};
 use crate::mutation::mutated;
-use crate::store::{Store, edit_hash, tracking_hash};
+use crate::store::{Journal, Store};
 
 /// The trackers of all partitions together may use the daemon's ceiling divided by this.
 const CEILING_DIVISOR: u64 = 32;
@@ -37,13 +39,10 @@ const CHANGE_BYTES: usize = 96;
 const TRACKERS_MAX: usize = 4096;
 /// How many additions of a tracker are recognized if they come again.
 const REMEMBERED_ADDITIONS: usize = 32;
-/// A tracker ends if no poll has come for this long.
+/// A tracker ends if no poll has come for this long after the deadline of the last one.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// One step of the sweep for the keys of dropped trackers examines this many.
 const SWEEP_KEYS: usize = 2 * BATCH_KEYS_MAX;
-
-/// A held poll: where its reply goes, and its request ID.
-pub(super) type Poll = (ReplyTo, u64);
 
 #[derive(Debug, Default)]
 struct Tracker {
@@ -60,8 +59,9 @@ struct Tracker {
     listed_bytes: usize,
     /// Whether it has missed a change. [`Trackers::tend`] then drops it before it reports another.
     is_lost: bool,
-    poll: Option<Poll>,
-    /// When the poll times out. Without one, when the tracker ends.
+    /// The latest poll, which may have timed out.
+    poll: Option<Ticket>,
+    /// When the tracker ends.
     deadline: Instant,
 }
 
@@ -136,7 +136,7 @@ impl Tracker {
 #[derive(Debug, Default)]
 pub(super) struct Trackers {
     by_token: BTreeMap<u64, Tracker>,
-    /// The hash of each tracked key, with the token of its tracker.
+    /// The hash of each tracked key, with the token of its tracker. It is long because a collision would hide a change.
     keys: BTreeSet<(u128, u64)>,
     /// The trackers that have prefixes.
     broadcasting: BTreeSet<u64>,
@@ -148,9 +148,8 @@ pub(super) struct Trackers {
 }
 
 impl Trackers {
-    /// Starts the store's journal. The partition gets a part of the memory that matches its part of the slots.
-    pub(super) fn start(now: Instant, store: &mut Store, ceiling: u64) -> Self {
-        store.rows_mut().journal = Some(Box::default());
+    /// The partition gets a part of the memory that matches its part of the slots.
+    pub(super) fn new(now: Instant, store: &Store, ceiling: u64) -> Self {
         let SlotRange { first, last } = store.rows().slots();
         let part = ceiling / CEILING_DIVISOR / u64::from(SLOTS) * u64::from(last.0 - first.0 + 1);
         Self { review_at: now, bytes_max: part.clamp(BYTES_MIN, BYTES_MAX) as usize, ..Self::default() }
@@ -164,14 +163,15 @@ impl Trackers {
         self.review_at
     }
 
+    /// The caller has reported the journal's changes. A key that is added now is compared with the current state, so earlier
+    /// changes must not be reported for it.
     pub(super) fn on_request(
         &mut self,
         cx: &mut Context<'_>,
-        (reply_to, id): Poll,
+        waiting: &mut Waiting,
+        (reply_to, id): (ReplyTo, u64),
         TrackRequest { step, slots }: TrackRequest,
     ) -> Result<(), Refusal> {
-        // A key that is added now is compared with the current state, so earlier changes must not be reported for it.
-        self.report_changes(cx);
         let store = cx.replica.current_store()?;
         store.rows().has_slots(slots).map_err(|refusal| cx.replica.with_epoch(refusal))?;
         let response = match step {
@@ -183,10 +183,21 @@ impl Trackers {
                 Some(Response::Tracker(token))
             }
             Step::Add { token, keys, prefixes, .. } => Some(self.add(cx, token, &keys, prefixes)),
-            Step::Poll { token, from, wait_ms } => self.hold(cx, (reply_to, id), token, from, wait_ms),
+            Step::Poll { token, from, wait_ms } if let Some(tracker) = self.by_token.get_mut(&token) => {
+                tracker.acknowledge(from);
+                let waiter = Waiter { reply_to, id, awaited: Awaited::Invalidation };
+                let ticket @ (deadline, _) = waiting.insert_poll(cx.now, wait_ms, waiter);
+                tracker.deadline = deadline + IDLE_MAX;
+                // Either poll may be a delayed copy. If the gateway waits for the replaced one, this makes it poll again.
+                if let Some(replaced) = tracker.poll.replace(ticket) {
+                    waiting.answer(cx, replaced, tracker.page());
+                }
+                None
+            }
+            Step::Poll { .. } => Some(Response::Ended),
         };
         response.into_iter().for_each(|response| cx.reply(reply_to, id, response.into()));
-        self.tend(cx);
+        self.tend(cx, waiting);
         Ok(())
     }
 
@@ -194,9 +205,8 @@ impl Trackers {
         // A delayed copy of the request must not create a tracker with the same token, here or at a later leader: that
         // one would lack the keys, and its gateway could not tell.
         let token =
-            edit_hash(format!("{nonce} {} {}", cx.replica.me, cx.now.as_nanos()).as_bytes()) % COUNTER_LIMIT;
+            xxh3_64(format!("{nonce} {} {}", cx.replica.me, cx.now.as_nanos()).as_bytes()) % COUNTER_LIMIT;
         let deadline = cx.now + IDLE_MAX;
-        self.review_at = self.review_at.min(deadline);
         self.by_token.entry(token).or_insert_with(|| Tracker { deadline, ..Tracker::default() });
         Response::Tracker(token)
     }
@@ -221,48 +231,35 @@ impl Trackers {
             match store.keys().change_since(cached).filter(|_| !mutated!(cx.replica, TrackedWithoutCheck)) {
                 // Several clients may have changed the key since its read, so no client may take this for its own commit.
                 Some(index) => tracker.push(&cached.key, Version { index, ..UNCOMMITTED }, &mut room),
-                None => tracker.keys += usize::from(self.keys.insert((tracking_hash(&cached.key), token))),
+                None => tracker.keys += usize::from(self.keys.insert((xxh3_128(&cached.key), token))),
             }
         }
         Response::Tracker(token)
     }
 
-    fn hold(
-        &mut self,
-        cx: &mut Context<'_>,
-        poll: Poll,
-        token: u64,
-        from: u64,
-        wait_ms: u32,
-    ) -> Option<Response> {
-        let Some(tracker) = self.by_token.get_mut(&token) else { return Some(Response::Ended) };
-        tracker.acknowledge(from);
-        // Either poll may be a delayed copy. If the gateway waits for the replaced one, this makes it poll again.
-        if let Some((reply_to, id)) = tracker.poll.replace(poll) {
-            cx.reply(reply_to, id, tracker.page().into());
+    /// Passes the journal's changes to the trackers, answers their polls, and drops the idle trackers.
+    pub(super) fn report_changes(&mut self, cx: &mut Context<'_>, waiting: &mut Waiting, journal: &Journal) {
+        if journal.has_gaps() {
+            for ticket in std::mem::take(&mut self.by_token).into_values().filter_map(|it| it.poll) {
+                waiting.answer(cx, ticket, Response::Ended);
+            }
+            return;
         }
-        tracker.deadline = cx.now + Duration::from_millis(wait_ms.min(WATCH_WAIT_MAX_MS).into());
-        self.review_at = self.review_at.min(tracker.deadline);
-        None
-    }
-
-    /// Passes the journal's changes to the trackers, and answers their polls.
-    pub(super) fn report_changes(&mut self, cx: &mut Context<'_>) {
         let group = cx.replica.id();
-        let Machine::Data(store) = &mut cx.replica.machine else { return };
-        // A store without a journal has replaced the one that the trackers knew.
-        let is_continued = store.rows().journal.is_some();
-        let journal = store.rows_mut().journal.get_or_insert_default();
         let mut has_news = false;
         let mut room = self.bytes_max;
-        let is_complete = journal.changes().filter(|_| is_continued).map(|changes| {
-            changes.for_each(|(key, index)| has_news |= self.note(key, Version { group, index }, &mut room));
-        });
-        journal.clear();
-        if is_complete.is_none() {
-            self.clear().for_each(|(reply_to, id)| cx.reply(reply_to, id, Response::Ended.into()));
-        } else if has_news {
-            self.tend(cx);
+        for (key, index) in journal.changes() {
+            has_news |= self.note(key, Version { group, index }, &mut room);
+        }
+        if has_news {
+            self.tend(cx, waiting);
+        }
+        if self.review_at <= cx.now {
+            self.by_token.retain(|_, tracker| cx.now < tracker.deadline);
+            self.broadcasting.retain(|token| self.by_token.contains_key(token));
+            // No deadline is ever set to less than `IDLE_MAX` ahead.
+            self.review_at =
+                self.by_token.values().map(|it| it.deadline).fold(cx.now + IDLE_MAX, Instant::min);
         }
     }
 
@@ -275,7 +272,7 @@ impl Trackers {
                 is_wanted = true;
             }
         }
-        let hash = tracking_hash(key);
+        let hash = xxh3_128(key);
         for (_, token) in self.keys.extract_if((hash, 0)..=(hash, u64::MAX), |_| true) {
             let Some(tracker) = self.by_token.get_mut(&token) else { continue };
             if !tracker.has_prefix_of(key) {
@@ -288,19 +285,18 @@ impl Trackers {
     }
 
     /// Drops the lost trackers, and the largest while memory is short. Then answers the polls of those with changes.
-    fn tend(&mut self, cx: &mut Context<'_>) {
+    fn tend(&mut self, cx: &mut Context<'_>, waiting: &mut Waiting) {
         while let Some((&token, worst)) = self.by_token.iter().max_by_key(|(_, it)| (it.is_lost, it.bytes()))
             && (worst.is_lost || self.by_token.values().map(Tracker::bytes).sum::<usize>() > self.bytes_max)
         {
             self.broadcasting.remove(&token);
-            if let Some((reply_to, id)) = self.by_token.remove(&token).and_then(|tracker| tracker.poll) {
-                cx.reply(reply_to, id, Response::Ended.into());
+            if let Some(ticket) = self.by_token.remove(&token).and_then(|tracker| tracker.poll) {
+                waiting.answer(cx, ticket, Response::Ended);
             }
         }
         for tracker in self.by_token.values_mut().filter(|tracker| !tracker.changes.is_empty()) {
-            if let Some((reply_to, id)) = tracker.poll.take() {
-                tracker.deadline = cx.now + IDLE_MAX;
-                cx.reply(reply_to, id, tracker.page().into());
+            if let Some(ticket) = tracker.poll.take() {
+                waiting.answer(cx, ticket, tracker.page());
             }
         }
         self.sweep();
@@ -316,27 +312,5 @@ impl Trackers {
             self.keys.extract_if(range, |(_, token)| !self.by_token.contains_key(token)).for_each(drop);
             self.sweep_from = end.unwrap_or((0, 0));
         }
-    }
-
-    /// Drops the idle trackers, and removes the polls that have timed out.
-    pub(super) fn take_overdue(&mut self, now: Instant) -> Vec<Poll> {
-        let mut overdue = Vec::new();
-        if self.review_at <= now {
-            self.by_token.retain(|_, tracker| now < tracker.deadline || tracker.poll.is_some());
-            self.broadcasting.retain(|token| self.by_token.contains_key(token));
-            for tracker in self.by_token.values_mut().filter(|tracker| tracker.deadline <= now) {
-                tracker.deadline = now + IDLE_MAX;
-                overdue.extend(tracker.poll.take());
-            }
-            self.review_at = self.by_token.values().map(|it| it.deadline).fold(now + IDLE_MAX, Instant::min);
-        }
-        overdue
-    }
-
-    /// Drops all trackers, and returns their polls.
-    pub(super) fn clear(&mut self) -> impl Iterator<Item = Poll> + use<> {
-        self.keys.clear();
-        self.broadcasting.clear();
-        std::mem::take(&mut self.by_token).into_values().filter_map(|tracker| tracker.poll)
     }
 }

@@ -24,6 +24,7 @@ use haystack_wire::message::flush::covers;
 use super::blocked::Blocked;
 use super::context::Context;
 use super::reads::{Read, Reads, Target};
+use super::waiting::Waiting;
 use super::{Machine, Out, ReplyTo};
 use crate::mutation::mutate;
 use crate::store::Store;
@@ -324,7 +325,7 @@ impl Turns {
     }
 
     /// Serves the requests whose keys have become free, and refuses the attempts that have waited too long.
-    pub(super) fn advance(&mut self, cx: &mut Context<'_>, blocked: &mut Blocked) {
+    pub(super) fn advance(&mut self, cx: &mut Context<'_>, blocked: &mut Blocked, waiting: &mut Waiting) {
         let applied = cx.replica.broadcast.applied();
         if self.checked == Some(applied) && self.deadline.is_none_or(|at| cx.now < at) {
             return;
@@ -334,7 +335,7 @@ impl Turns {
         self.review_reservations(cx, applied);
         self.review_scopes(cx);
         self.resume_commands(cx);
-        self.grant_turns(cx, blocked, applied);
+        self.grant_turns(cx, blocked, waiting);
         for place in self.places.values_mut() {
             if place.attempt_deadline().is_some_and(|at| at <= cx.now)
                 && let Some(attempt) = place.detach(cx.now)
@@ -431,7 +432,8 @@ impl Turns {
         self.places.values_mut().for_each(|place| place.update_reservation(cx.now, &mut self.reservations));
     }
 
-    fn grant_turns(&mut self, cx: &mut Context<'_>, blocked: &mut Blocked, applied: LogIndex) {
+    fn grant_turns(&mut self, cx: &mut Context<'_>, blocked: &mut Blocked, waiting: &mut Waiting) {
+        let applied = cx.replica.broadcast.applied();
         for place in self.places.values_mut().filter(|place| matches!(place.writer.id, WriterId::Turn(_))) {
             let Machine::Data(store) = &mut cx.replica.machine else { return };
             if place.state == State::Waiting && !place.is_blocked(store, &self.reservations) {
@@ -448,7 +450,7 @@ impl Turns {
                         place.grant(cx.now, hold);
                         let time = cx.clock.time(cx.now, cx.replica);
                         let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
-                        blocked.serve_read(cx, read, time);
+                        blocked.serve_read(cx, waiting, read, time);
                     } else {
                         place.grant(cx.now, Hold::Renewable);
                         place.granted_at = Some(applied);

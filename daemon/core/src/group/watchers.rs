@@ -1,90 +1,63 @@
 //! Watch requests that wait at the leader for a change (docs/internals/partitions.md#watches).
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use haystack_wire::Instant;
 use haystack_wire::codec::{Encode as _, encode_whole};
 use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{COMMAND_LIMIT, Outcome, Refusal, VALUE_LIMIT};
-use haystack_wire::message::data::{
-    Call, Event, EventKind, Pattern, Response, WATCH_WAIT_MAX_MS, WATCHERS_MAX,
-};
+use haystack_wire::message::data::{Call, Event, EventKind, Pattern, Response, WATCHERS_MAX};
 
+use super::ReplyTo;
 use super::context::Context;
 use super::replica::Replica;
-use super::{ReplyTo, Sink};
+use super::waiting::{Awaited, Ticket, Waiter, Waiting};
 use crate::store::{ByPattern, Coverage, Store};
 
-/// A watch request may time out this much early, which limits how often all waiting requests are scanned.
-const SWEEP_PERIOD: Duration = Duration::from_millis(250);
 /// Maximum number of changes that one flush scans or copies for waiting requests. Once the budget is spent, the
 /// remaining watchers get an empty response and poll again, which spreads the work over many loop iterations.
 const WAKE_BUDGET: usize = 16 * 1024;
 
-/// A waiting watch request for the changes from log index `from` onwards.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Poll {
-    pub(super) reply_to: ReplyTo,
-    pub(super) id: u64,
-    from: LogIndex,
-    until: Instant,
-}
+/// The waiting requests of one pattern, each with the log index from which it wants the changes.
+type Polls = BTreeMap<Ticket, LogIndex>;
 
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
-    /// The waiting requests by pattern. A pattern whose requests were answered stays until the next sweep.
-    waiting: ByPattern<(Pattern, Vec<Poll>)>,
+    by_pattern: ByPattern<(Pattern, Polls)>,
     len: usize,
     /// The log index below which no change matches a waiting request.
     seen: LogIndex,
-    next_sweep: Option<Instant>,
 }
 
 impl Watchers {
-    pub(super) const fn poll_timeout(&self) -> Option<Instant> {
-        self.next_sweep
-    }
-
-    fn push(&mut self, pattern: &Pattern, poll: Poll) {
-        self.waiting.get_or_insert_with(pattern, |own| (own, Vec::new())).1.push(poll);
-        self.len += 1;
-        self.next_sweep = Some(self.next_sweep.map_or(poll.until, |at| at.min(poll.until)));
-    }
-
-    /// Removes and returns the requests that time out at or before `limit`.
-    pub(super) fn take_until(&mut self, limit: Instant) -> Vec<(Pattern, Vec<Poll>)> {
-        let mut taken = Vec::new();
-        let mut next = None;
-        self.waiting.retain(|pattern, (_, polls)| {
-            let ended: Vec<Poll> = polls.extract_if(.., |poll| poll.until <= limit).collect();
-            if !ended.is_empty() {
-                self.len -= ended.len();
-                taken.push((pattern, ended));
-            }
-            next = polls.iter().map(|poll| poll.until).chain(next).min();
-            !polls.is_empty()
-        });
-        self.next_sweep = next;
-        taken
+    /// Removes a request that has timed out, and returns its response.
+    pub(super) fn time_out(&mut self, replica: &Replica, ticket: Ticket, pattern: &Pattern) -> Response {
+        let (_, polls) = self.by_pattern.get_or_insert_with(pattern, |own| (own, Polls::new()));
+        let from = polls.remove(&ticket).expect("a waiting watch is listed under its pattern");
+        if polls.is_empty() {
+            self.by_pattern.remove(pattern);
+        }
+        self.len -= 1;
+        changes(replica, pattern, from, from.max(self.seen))
     }
 
     /// Removes the requests that match a change at or after [`Self::seen`].
-    fn take_changed(&mut self, store: &Store) -> Vec<(Pattern, Vec<Poll>)> {
+    fn take_changed(&mut self, store: &Store) -> Vec<(Pattern, Polls)> {
         let mut taken = Vec::new();
-        let mut take = |(pattern, polls): &mut (Pattern, Vec<Poll>)| {
+        let mut take = |(pattern, polls): &mut (Pattern, Polls)| {
             if !polls.is_empty() {
                 self.len -= polls.len();
                 taken.push((pattern.clone(), std::mem::take(polls)));
             }
         };
         for key in store.watches().changed_keys(self.seen) {
-            self.waiting.matching(&key).for_each(&mut take);
+            self.by_pattern.matching(&key).for_each(&mut take);
         }
         for feed in store.watches().changed_feeds(self.seen) {
-            self.waiting.of_feed(feed).into_iter().for_each(&mut take);
+            self.by_pattern.of_feed(feed).into_iter().for_each(&mut take);
         }
+        taken.iter().for_each(|(pattern, _)| self.by_pattern.remove(pattern));
         taken
     }
 
@@ -93,7 +66,7 @@ impl Watchers {
     }
 
     pub(super) fn slots(&self) -> Vec<(Slot, u64)> {
-        self.waiting
+        self.by_pattern
             .iter()
             .filter_map(|(pattern, (_, polls))| Some((pattern.slot()?, polls.len() as u64)))
             .collect()
@@ -104,6 +77,7 @@ impl Watchers {
     pub(super) fn on_watch(
         &mut self,
         cx: &mut Context<'_>,
+        waiting: &mut Waiting,
         reply_to: ReplyTo,
         id: u64,
         watch: Watch,
@@ -135,8 +109,10 @@ impl Watchers {
                 if self.len == 0 {
                     self.seen = applied;
                 }
-                let until = cx.now + Duration::from_millis(wait_ms.min(WATCH_WAIT_MAX_MS).into());
-                self.push(&pattern, Poll { reply_to, id, from: applied, until });
+                let (own, polls) = self.by_pattern.get_or_insert_with(&pattern, |own| (own, Polls::new()));
+                let waiter = Waiter { reply_to, id, awaited: Awaited::Change(own.clone()) };
+                polls.insert(waiting.insert_poll(cx.now, wait_ms, waiter), applied);
+                self.len += 1;
                 return None;
             }
             response => response,
@@ -145,19 +121,35 @@ impl Watchers {
         None
     }
 
-    /// Answers the requests that have changes now, and those that have waited long enough.
-    pub(super) fn wake_watchers(&mut self, cx: &mut Context<'_>) {
-        let (Some(sweep), Some(store)) = (self.next_sweep, cx.replica.machine.store()) else { return };
-        let seen = self.seen;
-        let applied = cx.replica.broadcast.applied();
-        if seen < applied && self.len > 0 {
-            let changed = self.take_changed(store);
-            answer_polls(cx.replica, changed, seen, cx.sink);
+    /// Answers the requests that have changes now.
+    #[inline]
+    pub(super) fn wake(&mut self, cx: &mut Context<'_>, waiting: &mut Waiting) {
+        if self.len > 0 && self.seen < cx.replica.broadcast.applied() {
+            self.answer_changed(cx, waiting);
+            self.seen = cx.replica.broadcast.applied();
         }
-        self.seen = applied;
-        if sweep <= cx.now {
-            let ended = self.take_until(cx.now + SWEEP_PERIOD);
-            answer_polls(cx.replica, ended, applied, cx.sink);
+    }
+
+    fn answer_changed(&mut self, cx: &mut Context<'_>, waiting: &mut Waiting) {
+        let Some(store) = cx.replica.store() else { return };
+        let changed = self.take_changed(store);
+        let rows = if changed.is_empty() { 0 } else { store.watches().changed_keys(self.seen).count() };
+        let mut budget = WAKE_BUDGET;
+        for (pattern, polls) in changed {
+            // Watchers of one pattern mostly wait at the same position, so build one response per position.
+            for same in Vec::from_iter(polls).chunk_by(|a, b| a.1 == b.1) {
+                let (_, from) = same[0];
+                let response = (budget > 0).then(|| changes(cx.replica, &pattern, from, from.max(self.seen)));
+                let events =
+                    if let Some(Response::Changes { events, .. }) = &response { events.len() } else { 0 };
+                for (ticket, _) in same {
+                    let copy = response.as_ref().filter(|_| budget > 0).cloned();
+                    let response = copy.unwrap_or(Response::Changes { next: from, events: Vec::new() });
+                    waiting.answer(cx, *ticket, response);
+                    budget = budget.saturating_sub(events);
+                }
+                budget = budget.saturating_sub(rows);
+            }
         }
     }
 }
@@ -227,29 +219,5 @@ fn bounded(response: Response) -> Response {
         Response::HistoryLost
     } else {
         response
-    }
-}
-
-fn answer_polls(replica: &Replica, polls: Vec<(Pattern, Vec<Poll>)>, seen: LogIndex, sink: &mut Sink) {
-    if polls.is_empty() {
-        return;
-    }
-    let rows = replica.store().map_or(0, |store| store.watches().changed_keys(seen).count());
-    let mut budget = WAKE_BUDGET;
-    for (pattern, polls) in polls {
-        // Watchers of one pattern mostly wait at the same position, so build one response per position.
-        for same in polls.chunk_by(|a, b| a.from == b.from) {
-            let from = same[0].from;
-            let response = (budget > 0).then(|| changes(replica, &pattern, from, from.max(seen)));
-            let events =
-                if let Some(Response::Changes { events, .. }) = &response { events.len() } else { 0 };
-            for poll in same {
-                let copy = response.as_ref().filter(|_| budget > 0).cloned();
-                let response = copy.unwrap_or(Response::Changes { next: from, events: Vec::new() });
-                replica.reply(poll.reply_to, poll.id, response.into(), sink);
-                budget = budget.saturating_sub(events);
-            }
-            budget = budget.saturating_sub(rows);
-        }
     }
 }

@@ -92,7 +92,6 @@ impl Editor {
                 .filter(|moved| moved.id.slot == slot_of(key) && replaced.contains(source));
             if moved.is_some() {
                 rows.set_row(Table::Heads, source, None);
-                self.note_edit(source);
             }
             moves.push((key, moved));
         }

@@ -5,8 +5,6 @@
 //! ticks and edits free it. Ticks pause while a backup may still read the rows, or while the leader holds many old values
 //! for frozen states, unless writes need the memory (`keyspace/discarded.rs`).
 
-use haystack_wire::message::rows::Type;
-
 use super::{Collections, Editor};
 use crate::layout::CollectionId;
 use crate::rows::Rows;
@@ -43,10 +41,6 @@ impl Editor {
     pub(crate) fn retire(&mut self, rows: &mut Rows, key: &[u8]) {
         let Some(collection) = Collections(rows).get(key) else { return };
         rows.set_row(Table::Heads, key, None);
-        // Only the readers of a consumer group stop waiting when their key disappears.
-        if collection.head.kind == Type::Stream {
-            self.note_edit(key);
-        }
         let cost = cost(collection.rows(), collection.head.bytes);
         if cost <= AT_ONCE_MAX && self.freed_at_once + cost <= AT_ONCE_PER_ENTRY_MAX {
             self.freed_at_once += cost;

@@ -131,8 +131,7 @@ impl Keyspace {
         };
         if tombstones.keys() > self.rows.tombstones.keys() {
             // Neither trackers nor blocked clients can be told which keys are gone.
-            self.rows.journal.iter_mut().for_each(|journal| journal.overflow());
-            self.editor.note_flush();
+            self.rows.journal.iter_mut().for_each(|journal| journal.note_gap());
         }
         self.rows.tombstones = tombstones;
         // Elements move between a queue and its claims, so both must go in the same entry.
@@ -207,7 +206,7 @@ impl Keyspace {
 
     /// Frees a hidden record, and tells its watchers. It has not expired, even if its deadline has passed since.
     pub(super) fn free_flushed_key(&mut self, key: &[u8], deadline: Option<u64>) {
-        // The flush has already invalidated what clients had cached.
+        // The flush has already invalidated what clients had cached, and woken the blocked ones.
         let journal = self.rows.journal.take();
         self.change_found(key, deadline, &Change::Delete);
         self.rows.journal = journal;

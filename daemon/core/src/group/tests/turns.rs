@@ -333,7 +333,7 @@ fn silent_holder_times_out_while_the_partition_clock_is_zero() {
         let stats = leader.store().stats();
         assert_eq!((leader.store().clock(), stats.turns_granted, stats.turns_timed_out), (0, 1, 1));
         leader.pass(10_000);
-        assert_eq!(leader.alone.group.requests.next_turn_timeout(), None);
+        assert_eq!(leader.alone.group.requests.poll_timeout(), None);
     }
 }
 

@@ -16,7 +16,7 @@ impl Leader {
         })
     }
 
-    fn open_tracker(&mut self, nonce: u64) -> u64 {
+    pub(super) fn open_tracker(&mut self, nonce: u64) -> u64 {
         let id = self.track(Step::Open { nonce });
         let Some(&Response::Tracker(token)) = self.response(id) else { panic!("no tracker") };
         token

@@ -57,6 +57,33 @@ fn wait_ends_when_a_stream_is_deleted_before_or_after_the_query() {
 }
 
 #[test]
+fn wait_outlasts_a_change_that_keeps_the_version() {
+    let mut leader = Leader::new();
+    // With a tracker, the journal lists changes of deadlines too.
+    leader.open_tracker(1);
+    let version = leader.edit(1, "a");
+    let held = leader.send(&wait("a", Some(version)));
+    assert!(
+        leader.serves(
+            &leader.transact(2, Transaction::single("a".into(), Action::Expire(Expiry::After(60_000))))
+        )
+    );
+    assert!(leader.waits(held));
+}
+
+#[test]
+fn a_short_wait_never_times_out_on_arrival() {
+    let mut leader = Leader::new();
+    for _ in 0..4 {
+        let keys = vec![AwaitedKey { key: "a".into(), seen: None }];
+        let id = leader.send(&Query::Wait { keys, wait_ms: 30 });
+        assert!(leader.waits(id));
+        leader.pass(30);
+        assert!(leader.is_woken(id, &[]));
+    }
+}
+
+#[test]
 fn leader_at_its_limit_refuses_to_hold_more_keys_but_still_reports_changes() {
     let mut leader = Leader::new();
     let [first, second] = ["a", "b"].map(|name| wait(&name.repeat(WAIT_KEYS_MAX), None));
