@@ -46,8 +46,8 @@ levels! {
         Scopes,
         /// `PeerMessage::Site`, and the hold on a restarted main site.
         SiteHold,
-        /// `PeerMessage::Ages`. Only the receiver must support it.
-        ReplicaAges,
+        /// `PeerMessage::NodeReport`. Only the receiver must support it.
+        NodeReports,
         /// `CONFIG SET` of `timeout` and `tcp-keepalive`, which an older daemon would ignore.
         IdleSettings,
         /// The refusals and responses that `Outcome::without_reasons` replaces. Only the ends of the link must support it.

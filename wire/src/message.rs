@@ -103,6 +103,7 @@ pub mod memory;
 pub mod patch;
 pub mod plan;
 pub mod recency;
+pub mod report;
 pub mod roles;
 pub mod rows;
 pub mod scope;
@@ -131,7 +132,6 @@ use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ViewId};
 use crate::rope::Rope;
 use actions::{ACTIONS_LIMIT, Action, ActionRecord};
 use admin::{AdminReply, AdminRequest, ReplicaReport};
-use ages::Ages;
 use broadcast::BroadcastMessage;
 use caches::{CacheReport, CacheUsage};
 use client::{KEY_LIMIT, Reply, Request};
@@ -147,6 +147,7 @@ use maintenance::{Maintenance, Mandate, Profile};
 use membership::{Beat, Gossip};
 use memory::{Footprint, MemoryReport};
 use recency::RecencyMessage;
+use report::NodeReport;
 use shared::{Change, Reading, SharedMessage};
 use sites::SiteMessage;
 use snapshot::Part;
@@ -243,12 +244,12 @@ pub enum PeerMessage {
         /// The request.
         request: Request,
     },
-    /// Requests the status of the receiver's replicas. Class 2.
+    /// Requests the receiver's [`NodeReport`]. Class 2.
     ReportPull {
         /// The request ID, echoed in the reply.
         mark: u64,
     },
-    /// The reply to [`Self::ReportPull`]. Class 2.
+    /// A part of a [`NodeReport`] in its older form. Class 2.
     Report {
         /// The ID of the request being answered.
         mark: u64,
@@ -343,7 +344,7 @@ pub enum PeerMessage {
         /// The change.
         setting: ModeSetting,
     },
-    /// The partitions that the coordinator cannot split, if there are any. Class 2: it precedes [`Self::Report`].
+    /// A part of a [`NodeReport`] in its older form. Class 2.
     Oversized(Vec<Oversized>),
     /// The state of the sender's Redis port. Class 1: each report replaces the previous one.
     ///
@@ -369,9 +370,9 @@ pub enum PeerMessage {
         /// The answer.
         findings: Box<Findings>,
     },
-    /// The load on the sender's Redis port, if it has one. Class 2: it precedes [`Self::Report`].
+    /// A part of a [`NodeReport`] in its older form. Class 2.
     RedisLoad(RedisLoad),
-    /// The sender's measured memory. Class 2: it precedes [`Self::Report`].
+    /// A part of a [`NodeReport`] in its older form. Class 2.
     Footprint(Footprint),
     /// A measurement of the path. Class 0, fair-loss.
     Probe(Box<Probe>),
@@ -394,14 +395,19 @@ pub enum PeerMessage {
     Action(Box<Action>),
     /// What caches can free on the sender, and the room that is needed. Class 1: each report replaces the previous one.
     Caches(Box<CacheReport>),
-    /// The figures of the sender's caches, if it has rules. Class 2: it precedes [`Self::Report`].
+    /// A part of a [`NodeReport`] in its older form. Class 2.
     CacheUsage(Box<CacheUsage>),
     /// The use of cached keys. Class 3.
     Recency(Box<RecencyMessage>),
     /// Whether a site was promoted while a node was down. Class 1, so that the map precedes the answer.
     Site(Box<SiteMessage>),
-    /// How far replicas are behind. Class 2: it precedes [`Self::Report`].
-    Ages(Box<Ages>),
+    /// The reply to [`Self::ReportPull`]. Class 2.
+    NodeReport {
+        /// The ID of the request being answered.
+        mark: u64,
+        /// The sender's state.
+        report: Box<NodeReport>,
+    },
 }
 
 /// An opaque return address for a forwarded request, which lets the forwarder stay stateless.
@@ -600,7 +606,7 @@ tagged!(PeerMessage {
     44 => CacheUsage(usage: Boxed),
     45 => Recency(message: Boxed),
     46 => Site(message: Boxed),
-    47 => Ages(ages: Boxed),
+    47 => NodeReport { mark: Mark, report: Boxed },
 });
 
 tagged!(ClientMessage {

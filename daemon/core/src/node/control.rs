@@ -19,13 +19,13 @@ use std::net::SocketAddr;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
-use haystack_wire::level::Feature;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
 use haystack_wire::message::details::Details;
 use haystack_wire::message::health::{Finding, Term};
 use haystack_wire::message::inspection::RedisLoad;
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::report::NodeReport;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::message::{PeerMessage, ServerMessage};
 use haystack_wire::rng::Rng;
@@ -172,36 +172,14 @@ impl Control {
                 self.submit(cx, Caller::Peer { link, mark }, Request::Configure(&change));
             }
             PeerMessage::Load(report) => self.coordinator.handle_load_report(cx, from, *report),
-            PeerMessage::Oversized(partitions) => self.status.note_oversized(&partitions),
-            PeerMessage::RedisLoad(load) => self.status.handle_redis_load(from, load),
-            PeerMessage::Footprint(footprint) => self.status.handle_footprint(from, footprint),
-            PeerMessage::CacheUsage(usage) => self.status.handle_cache_usage(from, *usage),
-            PeerMessage::Ages(ages) => self.status.handle_ages(from, *ages),
             PeerMessage::Ordered { mark, reply } => self.admin.handle_reply(cx, mark, reply),
             PeerMessage::ReportPull { mark } => {
-                if let oversized @ [_, ..] = self.coordinator.oversized() {
-                    cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Oversized(oversized.to_vec()));
+                let report = self.status.own_report(cx, &self.cluster, &self.coordinator);
+                for message in report.into_messages(mark, self.cluster.profiles().supported_by(from)) {
+                    cx.transport.reply_to_peer(cx.now, link, &message);
                 }
-                if let Some(load) = self.status.redis_load {
-                    cx.transport.reply_to_peer(cx.now, link, &PeerMessage::RedisLoad(load));
-                }
-                if let Some(footprint) = cx.worker.limiter.footprint() {
-                    cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Footprint(footprint));
-                }
-                if let Some(usage) = cx.worker.reported_usage() {
-                    cx.transport.reply_to_peer(cx.now, link, &PeerMessage::CacheUsage(Box::new(usage)));
-                }
-                if self.cluster.profiles().supported_by(from).has(Feature::ReplicaAges) {
-                    let ages = Box::new(cx.worker.ages(cx.now));
-                    cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Ages(ages));
-                }
-                let replicas =
-                    status::replica_reports(cx.worker, self.cluster.liveness(cx.now, cx.transport));
-                cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Report { mark, replicas });
             }
-            PeerMessage::Report { mark, replicas } => {
-                self.status.handle_report(cx, &self.cluster, from, mark, replicas)
-            }
+            part if NodeReport::is_part(&part) => self.status.handle_report(cx, &self.cluster, from, part),
             PeerMessage::Stopping { exiting } => self.shutdown.handle_peer_stopping(from, exiting),
             other => self.cluster.handle_peer_message(cx, link, from, other),
         }
@@ -243,8 +221,7 @@ impl Control {
             |result: Result<String, String>| Some(result.map_or_else(AdminReply::Refused, AdminReply::Done));
         let reply = match request {
             AdminRequest::Status => {
-                self.status.note_oversized(self.coordinator.oversized());
-                self.status.handle_request(cx, &self.cluster, link, id);
+                self.status.handle_request(cx, &self.cluster, &self.coordinator, link, id);
                 None
             }
             AdminRequest::AbandonOldData => to_reply(self.cluster.abandon(cx)),
@@ -482,7 +459,8 @@ impl Control {
     }
 
     pub(super) fn local_status(&self, now: Instant, transport: &Transport, worker: &Worker) -> Status {
-        let own = status::replica_reports(worker, self.cluster.liveness(now, transport));
+        let replicas = status::replica_reports(worker, self.cluster.liveness(now, transport));
+        let own = NodeReport { replicas, ..NodeReport::default() };
         status::assemble(now, transport, worker, &self.cluster, &[(self.cluster.me(), own)].into())
     }
 

@@ -27,6 +27,7 @@ use crate::message::election::{
 };
 use crate::message::gateways::{GatewayReport, PrimaryChoice};
 use crate::message::memory::{MemoryReport, PartitionSize};
+use crate::message::report;
 use crate::message::snapshot::Part;
 use crate::message::{COUNTER_LIMIT, ClientMessage, ForwardToken, PeerMessage, ServerMessage, SnapshotId};
 use crate::slot::{SLOTS, even_partitions};
@@ -476,6 +477,10 @@ pub(super) fn peer_message() -> BoxedStrategy<PeerMessage> {
         1 => addr().prop_map(|addr| Misaddressed { addr }),
         1 => amount().prop_map(|mark| ReportPull { mark }),
         1 => (amount(), vec(report(), 0..5)).prop_map(|(mark, replicas)| Report { mark, replicas }),
+        1 => (amount(), vec(report(), 0..5), amount()).prop_map(|(mark, replicas, evictable_bytes)| {
+            let report = Box::new(report::NodeReport { replicas, evictable_bytes, ..Default::default() });
+            NodeReport { mark, report }
+        }),
         4 => membership::gossip().prop_map(|gossip| Gossip(Box::new(gossip))),
         1 => membership::beat().prop_map(Beat),
         3 => plan::view_message().prop_map(View),

@@ -15,6 +15,7 @@ mod large;
 mod maintenance;
 mod membership;
 mod plan;
+mod reports;
 mod rows;
 mod shared;
 mod sites;
@@ -460,7 +461,16 @@ fn borrowed<T>(samples: Vec<(T, String)>) -> Vec<(T, &'static str)> {
 }
 
 fn all_peers() -> Vec<(PeerMessage, String)> {
-    [peers(), copies::peers(), shared::peers(), details::peers(), caches::peers(), sites::peers()].concat()
+    [
+        peers(),
+        copies::peers(),
+        shared::peers(),
+        details::peers(),
+        caches::peers(),
+        sites::peers(),
+        reports::peers(),
+    ]
+    .concat()
 }
 
 /// The bytes of all samples that are whole messages, commands or stored values.

@@ -12,20 +12,19 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{
     AdminReply, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
 };
-use haystack_wire::message::ages::Ages;
-use haystack_wire::message::caches::CacheUsage;
 use haystack_wire::message::details::{Details, NodeDetails, PORT_TAGS};
 use haystack_wire::message::directory::{NodeInfo, Standing};
 use haystack_wire::message::inspection::RedisLoad;
-use haystack_wire::message::memory::{Footprint, MemoryUsage};
+use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::plan::Settings;
+use haystack_wire::message::report::NodeReport;
 use haystack_wire::message::shared::{Extension, Summary};
-use haystack_wire::message::splitting::Oversized;
 use haystack_wire::message::{PeerMessage, ServerMessage};
-use haystack_wire::sorted::{SortedMap, SortedSet};
+use haystack_wire::sorted::SortedMap;
 
 use super::Context;
 use super::cluster::{Cluster, Liveness, node_info};
+use super::coordinator::CoordinatorRole;
 use crate::group::Group;
 use crate::node::transport::Transport;
 use crate::node::worker::{Worker, apply_ages};
@@ -37,7 +36,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
 /// reports.
 const CLIENTS_MAX: usize = 64;
 
-type Reports = SortedMap<NodeId, Vec<ReplicaReport>>;
+type Reports = SortedMap<NodeId, NodeReport>;
 
 /// A status and the requests that it answers.
 #[derive(Debug)]
@@ -62,7 +61,8 @@ impl StatusReply {
 struct Round {
     deadline: Instant,
     requests: Vec<(LinkId, u64)>,
-    awaited: SortedSet<NodeId>,
+    /// The peers that have yet to report, with the parts that they have sent.
+    awaited: Reports,
     reports: Reports,
 }
 
@@ -72,27 +72,41 @@ pub(super) struct StatusCollector {
     mark: u64,
     round: Option<Round>,
     replies: VecDeque<StatusReply>,
-    /// The coordinator's findings for the next reply.
-    oversized: Vec<Oversized>,
-    /// The load on this daemon's Redis port, and on those of the peers that have reported in the latest round.
+    /// The load on this daemon's Redis port.
     pub(super) redis_load: Option<RedisLoad>,
-    redis_loads: SortedMap<NodeId, RedisLoad>,
-    /// The measured memory of the nodes that have reported in the latest round.
-    footprints: SortedMap<NodeId, Footprint>,
-    /// The sum of those nodes' cache figures, and the evictable bytes of each.
-    caches: Option<CacheUsage>,
-    evictable: SortedMap<NodeId, u64>,
-    /// What those nodes know about the ages of replicas.
-    ages: SortedMap<NodeId, Ages>,
 }
 
 impl StatusCollector {
-    pub(super) fn handle_request(&mut self, cx: &mut Context<'_>, cluster: &Cluster, link: LinkId, id: u64) {
+    pub(super) fn own_report(
+        &self,
+        cx: &Context<'_>,
+        cluster: &Cluster,
+        coordinator: &CoordinatorRole,
+    ) -> NodeReport {
+        NodeReport {
+            replicas: replica_reports(cx.worker, cluster.liveness(cx.now, cx.transport)),
+            oversized: coordinator.oversized().to_vec(),
+            redis_load: self.redis_load,
+            footprint: cx.worker.limiter.footprint(),
+            caches: cx.worker.cache_usage(),
+            evictable_bytes: cx.worker.evictable_bytes(),
+            ages: cx.worker.ages(cx.now),
+        }
+    }
+
+    pub(super) fn handle_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        cluster: &Cluster,
+        coordinator: &CoordinatorRole,
+        link: LinkId,
+        id: u64,
+    ) {
         let request = (link, id);
         match &mut self.round {
             Some(round) if round.requests.len() < CLIENTS_MAX => round.requests.push(request),
             Some(_) => self.reply(cx, cluster, vec![request], &Reports::new()),
-            None => self.begin_round(cx, cluster, request),
+            None => self.begin_round(cx, cluster, self.own_report(cx, cluster, coordinator), request),
         }
     }
 
@@ -101,47 +115,15 @@ impl StatusCollector {
         cx: &Context<'_>,
         cluster: &Cluster,
         from: NodeId,
-        mark: u64,
-        replicas: Vec<ReplicaReport>,
+        part: PeerMessage,
     ) {
-        if let Some(round) = self.round.as_mut().filter(|_| mark == self.mark)
-            && round.awaited.remove(&from)
+        if let Some(round) = &mut self.round
+            && let Some((mark, report)) = round.awaited.get_mut(&from).and_then(|sent| sent.add_part(part))
+            && mark == self.mark
         {
-            round.reports.insert(from, replicas);
+            round.awaited.remove(&from);
+            round.reports.insert(from, report);
             self.handle_timeout(cx, cluster);
-        }
-    }
-
-    pub(super) fn handle_redis_load(&mut self, from: NodeId, load: RedisLoad) {
-        if self.round.as_ref().is_some_and(|round| round.awaited.contains(&from)) {
-            self.redis_loads.insert(from, load);
-        }
-    }
-
-    pub(super) fn handle_footprint(&mut self, from: NodeId, footprint: Footprint) {
-        if self.round.as_ref().is_some_and(|round| round.awaited.contains(&from)) {
-            self.footprints.insert(from, footprint);
-        }
-    }
-
-    pub(super) fn handle_cache_usage(&mut self, from: NodeId, usage: CacheUsage) {
-        // A late report of an earlier round must not be added too.
-        if self.round.as_ref().is_some_and(|round| round.awaited.contains(&from))
-            && self.evictable.insert(from, usage.evictable).is_none()
-        {
-            self.caches.iter_mut().for_each(|sum| sum.add(&usage));
-        }
-    }
-
-    pub(super) fn handle_ages(&mut self, from: NodeId, ages: Ages) {
-        if self.round.as_ref().is_some_and(|round| round.awaited.contains(&from)) {
-            self.ages.insert(from, ages);
-        }
-    }
-
-    pub(super) fn note_oversized(&mut self, partitions: &[Oversized]) {
-        if !partitions.is_empty() {
-            self.oversized = partitions.to_vec();
         }
     }
 
@@ -161,19 +143,20 @@ impl StatusCollector {
         self.replies.pop_front()
     }
 
-    fn begin_round(&mut self, cx: &mut Context<'_>, cluster: &Cluster, request: (LinkId, u64)) {
+    fn begin_round(
+        &mut self,
+        cx: &mut Context<'_>,
+        cluster: &Cluster,
+        own: NodeReport,
+        request: (LinkId, u64),
+    ) {
         self.mark += 1;
-        self.redis_loads = self.redis_load.map(|load| (cluster.me(), load)).into_iter().collect();
-        self.footprints = cx.worker.limiter.footprint().map(|own| (cluster.me(), own)).into_iter().collect();
-        self.ages = SortedMap::from([(cluster.me(), cx.worker.ages(cx.now))]);
-        self.caches = cx.worker.cache_usage();
-        self.evictable = [(cluster.me(), cx.worker.evictable_bytes())].into_iter().collect();
         let liveness = cluster.liveness(cx.now, cx.transport);
-        let reports = Reports::from([(cluster.me(), replica_reports(cx.worker, liveness))]);
+        let reports = Reports::from([(cluster.me(), own)]);
         let mut peers: Vec<_> = cx.transport.peers().filter(|(_, node)| liveness.responds(*node)).collect();
         let pull = PeerMessage::ReportPull { mark: self.mark };
         peers.retain(|(link, _)| cx.transport.try_send(cx.now, *link, Class::Client, &pull));
-        let awaited = peers.into_iter().map(|(_, node)| node).collect();
+        let awaited = peers.into_iter().map(|(_, node)| (node, NodeReport::default())).collect();
         self.round =
             Some(Round { deadline: cx.now + REPORT_TIMEOUT, requests: vec![request], awaited, reports });
         self.handle_timeout(cx, cluster);
@@ -202,15 +185,22 @@ impl StatusCollector {
             ..cluster.shared().config().summary()
         };
         status.counters.extend(summary.to_counters());
-        status.counters.extend(self.oversized.drain(..).map(Oversized::to_counter));
+        // A deposed coordinator may report the same partitions as its successor.
+        let oversized = reports.values().map(|report| &report.oversized).find(|list| !list.is_empty());
+        status.counters.extend(oversized.into_iter().flatten().map(|partition| partition.to_counter()));
         status.counters.extend(cluster.split_counters());
         let restore = cx.worker.mode().restore;
         status.counters.extend(restore.map(|restore| ("restore.history".to_owned(), restore.history.0)));
         let Extension { settings, ledger, preferred_zones, .. } = cluster.shared().config().extension.clone();
         let about =
-            |row: &NodeStatus| Some((row.node?, self.details_of(cx, cluster, row.node?, row.addr, reports)));
+            |row: &NodeStatus| Some((row.node?, details_of(cx, cluster, row.node?, row.addr, reports)));
         let has_other_key =
             |addr: &SocketAddr| cx.transport.endpoint().other_keys(cx.now).any(|it| it.0 == *addr);
+        let mut caches = cx.worker.cache_usage();
+        let peers = reports.iter().filter(|(node, _)| **node != cluster.me());
+        for usage in peers.filter_map(|(_, report)| report.caches.as_ref()) {
+            caches.iter_mut().for_each(|sum| sum.add(usage));
+        }
         let mut details = Details {
             nodes: status.nodes.iter().filter_map(about).collect(),
             sentinel_primary: cluster.primary().named,
@@ -218,11 +208,11 @@ impl StatusCollector {
             settings: Some(settings),
             backups: Some(backups),
             ledger,
-            caches: self.caches.clone(),
+            caches,
             preferred_zones,
             awaits_site: cluster.awaits_site(),
         };
-        apply_ages(&self.ages, &mut details);
+        apply_ages(reports, &mut details);
         for node in cluster.misaddressed(cx.now) {
             details.nodes.entry(node).or_default().is_misaddressed = true;
         }
@@ -233,43 +223,40 @@ impl StatusCollector {
         status.counters.extend(usages.into_iter().flat_map(|(node, usage)| usage.to_counters(node)));
         self.replies.push_back(StatusReply { status, details, requests });
     }
+}
 
-    fn details_of(
-        &self,
-        cx: &Context<'_>,
-        cluster: &Cluster,
-        node: NodeId,
-        addr: SocketAddr,
-        reports: &Reports,
-    ) -> NodeDetails {
-        let mut details = NodeDetails {
-            footprint: self.footprints.get(&node).copied(),
-            redis_load: self.redis_loads.get(&node).copied(),
-            evictable_bytes: self.evictable.get(&node).copied().unwrap_or(0),
-            ..NodeDetails::default()
-        };
-        if cluster.liveness(cx.now, cx.transport).reaches(node) {
-            // These need no report, which an impaired node may not deliver in time.
-            details.findings = cluster.checkups().findings_of(cx.now, node).collect();
-        } else {
-            let silence = cx.transport.silence(cx.now, node, addr);
-            details.silence_ms = silence.map(|time| time.as_millis().min(u32::MAX.into()) as u64);
-        }
-        if cluster.profiles().is_outdated(node) && cx.transport.hears(cx.now, node) {
-            // Its report is ignored, but its profile tells the operator why.
-            details.condition = cluster.profiles().condition_of(cx.worker, node);
-        }
-        if let Some(replicas) = reports.get(&node) {
-            let used = replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);
-            details.memory = cx.worker.limiter.limit_of(node).map(|limit| MemoryUsage { used, limit });
-            details.disk_shortfall = cx.worker.limiter.disk_of(node).shortfall;
-            details.condition = cluster.profiles().condition_of(cx.worker, node);
-            let member = cluster.membership().member_or_me(node);
-            let port = |tag: &str| Some((tag.to_owned(), member?.meta.address(tag)?.port().into()));
-            details.ports = PORT_TAGS.into_iter().filter_map(port).collect();
-        }
-        details
+fn details_of(
+    cx: &Context<'_>,
+    cluster: &Cluster,
+    node: NodeId,
+    addr: SocketAddr,
+    reports: &Reports,
+) -> NodeDetails {
+    let mut details = NodeDetails::default();
+    if cluster.liveness(cx.now, cx.transport).reaches(node) {
+        // These need no report, which an impaired node may not deliver in time.
+        details.findings = cluster.checkups().findings_of(cx.now, node).collect();
+    } else {
+        let silence = cx.transport.silence(cx.now, node, addr);
+        details.silence_ms = silence.map(|time| time.as_millis().min(u32::MAX.into()) as u64);
     }
+    if cluster.profiles().is_outdated(node) && cx.transport.hears(cx.now, node) {
+        // Its report is ignored, but its profile tells the operator why.
+        details.condition = cluster.profiles().condition_of(cx.worker, node);
+    }
+    if let Some(report) = reports.get(&node) {
+        details.footprint = report.footprint;
+        details.redis_load = report.redis_load;
+        details.evictable_bytes = report.evictable_bytes;
+        let used = report.replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);
+        details.memory = cx.worker.limiter.limit_of(node).map(|limit| MemoryUsage { used, limit });
+        details.disk_shortfall = cx.worker.limiter.disk_of(node).shortfall;
+        details.condition = cluster.profiles().condition_of(cx.worker, node);
+        let member = cluster.membership().member_or_me(node);
+        let port = |tag: &str| Some((tag.to_owned(), member?.meta.address(tag)?.port().into()));
+        details.ports = PORT_TAGS.into_iter().filter_map(port).collect();
+    }
+    details
 }
 
 fn min_replicas_counter(cluster: &Cluster) -> Option<(String, u64)> {
@@ -467,7 +454,7 @@ fn group_status(
     reports: &Reports,
 ) -> GroupStatus {
     let report = |node: &NodeId| {
-        let of_node = reports.get(node)?;
+        let of_node = &reports.get(node)?.replicas;
         let at = of_node.binary_search_by_key(&group, |report| report.group).ok()?;
         of_node.get(at).copied()
     };

@@ -176,14 +176,6 @@ impl Worker {
         self.limiter.reclaimable(&self.groups)
     }
 
-    /// Like [`Self::cache_usage`], for the peer that assembles a status. Watch history gives way even without rules.
-    pub(in crate::node) fn reported_usage(&self) -> Option<CacheUsage> {
-        self.cache_usage().or_else(|| {
-            let evictable = self.evictable_bytes();
-            (evictable > 0).then(|| CacheUsage { evictable, ..CacheUsage::default() })
-        })
-    }
-
     /// This node's part of the figures in a status. `None` without rules.
     pub(in crate::node) fn cache_usage(&self) -> Option<CacheUsage> {
         let rules = self.caches.rulebook.as_ref()?.rules();

@@ -12,6 +12,7 @@ use haystack_wire::ids::{GroupId, HistoryId, LogIndex, NodeId};
 use haystack_wire::message::ages::Ages;
 use haystack_wire::message::details::Details;
 use haystack_wire::message::health::{Concern, Finding};
+use haystack_wire::message::report::NodeReport;
 use haystack_wire::sorted::SortedMap;
 
 use super::Worker;
@@ -154,14 +155,14 @@ impl Worker {
 /// A leader's figure replaces a follower's own. The follower cannot tell when the first write of an outage came, and forgets
 /// its age when it restarts. Its figure stays if only its disk lags, which the leaders do not see, and if it exceeds a
 /// leader's lower bound.
-pub(in crate::node) fn apply_ages(reported: &SortedMap<NodeId, Ages>, details: &mut Details) {
+pub(in crate::node) fn apply_ages(reported: &SortedMap<NodeId, NodeReport>, details: &mut Details) {
     for (node, about) in &mut details.nodes {
-        about.leaderless_age_ms = reported.get(node).and_then(|ages| ages.leaderless_ms);
+        about.leaderless_age_ms = reported.get(node).and_then(|report| report.ages.leaderless_ms);
         let Some(lag) = about.findings.iter_mut().find(|it| it.concern == Concern::Lag) else { continue };
-        let followers = reported.values().flat_map(|ages| &ages.followers_ms);
+        let followers = reported.values().flat_map(|report| &report.ages.followers_ms);
         let ages = followers.filter(|(id, _)| id == node).map(|(_, ms)| Duration::from_millis(*ms));
         if let Some(age) = ages.max().filter(|age| *age >= LAG_MIN) {
-            let is_bound = reported.values().any(|ages| ages.is_lower_bound);
+            let is_bound = reported.values().any(|report| report.ages.is_lower_bound);
             lag.amount = age.as_secs().max(if is_bound { lag.amount } else { 0 });
         }
     }

@@ -1,8 +1,7 @@
-//! Golden samples of the messages about promotions and the ages of replicas.
+//! Golden samples of the messages about promotions.
 
 use super::*;
 use crate::ids::{Epoch, GroupId, HistoryId};
-use crate::message::ages::Ages;
 use crate::message::details::{Details, NodeDetails};
 use crate::message::sites::{Recoveries, SiteMessage};
 
@@ -10,11 +9,9 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
     let site = |message| PeerMessage::Site(Box::new(message));
     let histories = vec![(GroupId(5), HistoryId(3))];
     let answer = SiteMessage::Answer(Recoveries { is_complete: true, epoch: Epoch(2), histories });
-    let ages = Ages { leaderless_ms: Some(7), followers_ms: vec![(B, 9)], is_lower_bound: true };
     vec![
         (site(SiteMessage::Ask { held: Epoch(2) }), "2e 01 02".to_owned()),
         (site(answer), "2e 02 01 02 01 05 03".to_owned()),
-        (PeerMessage::Ages(Box::new(ages)), "2f 01 07 01 bb*16 09 01".to_owned()),
     ]
 }
 

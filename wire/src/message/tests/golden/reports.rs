@@ -1,0 +1,43 @@
+//! Golden samples of a node's report, in both its forms.
+
+use super::*;
+use crate::level::Level;
+use crate::message::ages::Ages;
+use crate::message::caches::CacheUsage;
+use crate::message::inspection::RedisLoad;
+use crate::message::report::NodeReport;
+use crate::message::splitting::Oversized;
+
+fn sample() -> NodeReport {
+    NodeReport {
+        replicas: vec![report()],
+        oversized: vec![Oversized { group: GROUP, slot: Slot(2) }],
+        redis_load: Some(RedisLoad { connections: 1, ..RedisLoad::default() }),
+        footprint: Some(Footprint { resident: 1, ceiling: 2, is_near_ceiling: true }),
+        caches: Some(CacheUsage { evictable: 6, ..CacheUsage::default() }),
+        evictable_bytes: 6,
+        ages: Ages { leaderless_ms: Some(7), followers_ms: vec![(B, 9)], is_lower_bound: true },
+    }
+}
+
+pub(super) fn peers() -> Vec<(PeerMessage, String)> {
+    let replicas = format!("01 {:02x} 01 {REPORT}", 1 + report().encoded_len());
+    let figures = "02 04 01 05 0002 03 06 01 01 00 00 00 00 04 04 01 01 02 01 05 05 01 03 01 06 00 06 01 06";
+    let bytes = format!("2f 09 {replicas} {figures} 07 15 01 07 01 bb*16 09 01 00");
+    vec![(PeerMessage::NodeReport { mark: 9, report: Box::new(sample()) }, bytes)]
+}
+
+#[test]
+fn a_report_reaches_a_peer_of_either_level() {
+    for (level, tags, expected) in [
+        (Level::LATEST, &[47][..], sample()),
+        (Level::OLDEST, &[28, 34, 35, 44, 11], NodeReport { ages: Ages::default(), ..sample() }),
+    ] {
+        let messages = sample().into_messages(9, level);
+        assert_eq!(Vec::from_iter(messages.iter().map(|it| encode_whole(it)[0])), tags);
+        assert!(messages.iter().all(NodeReport::is_part));
+        let mut parts = NodeReport::default();
+        assert_eq!(messages.into_iter().find_map(|it| parts.add_part(it)), Some((9, expected)));
+        assert_eq!(parts, NodeReport::default());
+    }
+}
