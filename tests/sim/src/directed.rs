@@ -20,8 +20,8 @@ use crate::lab::operations::{self, backups, large_commits, outages};
 use crate::lab::redis::eviction::popularity;
 use crate::lab::redis::flushes as redis_flushes;
 use crate::lab::redis::{
-    batching, blocking, chains, eviction, executors, multiplexing, progress, pubsub, resends, scripts,
-    separate_keys, sharing, threads, tracking, unpublished, watches, withdrawal, zones,
+    batching, blocking, chains, eviction, executors, grouped_transactions, multiplexing, progress, pubsub,
+    resends, scripts, separate_keys, threads, tracking, unpublished, watches, withdrawal, zones,
 };
 use crate::lab::sites::promotion;
 use crate::lab::{
@@ -217,8 +217,8 @@ table! {
         TurnKeptWhileStalled => over_seeds(progress::a_discovered_key_that_is_locked),
         TurnReplacesValidation => with_seed_0(progress::a_gateway_that_outsleeps_its_turn),
         PipelineTailDropped => in_both_modes(batching::a_pipeline_that_commits_in_parts),
-        SharedResultsMixed => in_both_modes(sharing::pipelines_that_share_transactions),
-        UncertainShareRepeated => in_both_modes(sharing::pipelines_that_share_transactions),
+        GroupedResultsMixed => in_both_modes(grouped_transactions::pipelines_that_share_transactions),
+        UncertainBatchRepeated => in_both_modes(grouped_transactions::pipelines_that_share_transactions),
         PipelinedReadsUnvalidated => over_seeds(batching::pipelined_reads_keep_their_order),
         PublishBeforeCommit => over_seeds(pubsub::messages_through_failovers_and_splits),
         WatchUnguarded => with_seed_0(watches::a_key_that_comes_and_goes_during_exec),
@@ -249,8 +249,8 @@ table! {
         ChainPredecessorUnchecked => in_both_modes(chains::a_split_in_a_chain),
         ChainExceedsLimit => in_both_modes(chains::a_chain_into_a_full_store),
         _ => in_both_modes(separate_keys::writes_to_separate_keys),
-        SharedCommitWaits => in_both_modes(separate_keys::a_locked_key_in_a_shared_job),
-        SharedReadWaits => in_both_modes(separate_keys::a_locked_key_in_a_shared_job),
+        GroupedCommitWaits => in_both_modes(separate_keys::a_locked_key_in_a_grouped_job),
+        GroupedReadWaits => in_both_modes(separate_keys::a_locked_key_in_a_grouped_job),
         _ => in_both_modes(multiplexing::callers_on_one_connection),
         EarlyUnitUnchained => over_seeds(multiplexing::early_units_that_overtake),
         EarlyUnitMisreadsFailure => in_both_modes(multiplexing::early_units_that_overtake),

@@ -378,9 +378,9 @@ mutations! {
         /// The merged commands of a pipeline run in reverse order.
         PipelineReordered,
         /// Pipelines that share a transaction get each other's results.
-        SharedResultsMixed,
+        GroupedResultsMixed,
         /// Pipelines run again although their shared transaction may have applied.
-        UncertainShareRepeated,
+        UncertainBatchRepeated,
         /// When a job commits only the first commands of a pipeline, the others are dropped.
         PipelineTailDropped,
         /// Pipelined reads of several partitions are answered without a check that their values existed together.
@@ -466,9 +466,9 @@ mutations! {
         /// An origin does not learn the position of the messages that its forwarded unit has posted.
         ForwardedPostUnacknowledged,
         /// A commit that separate keys share is appended, or waits, although one of them is busy.
-        SharedCommitWaits,
+        GroupedCommitWaits,
         /// A read that separate keys share waits for the lock on one of them.
-        SharedReadWaits,
+        GroupedReadWaits,
         /// A unit that starts before the previous reply does not name the previous commit.
         EarlyUnitUnchained,
         /// Such a unit runs although the previous one has run only some of its commands.

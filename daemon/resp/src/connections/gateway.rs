@@ -619,7 +619,7 @@ impl Gateway {
                     Owner::Unlocked(id) => executor.handle_unlocked(backend, id),
                     Owner::Parking(id) => executor.handle_parking(backend, id),
                     Owner::Direct(id) => executor.handle_direct(backend, id, outcome),
-                    Owner::Shared(id) => executor.handle_shared(backend, id, outcome),
+                    Owner::Grouped(id) => executor.handle_grouped(backend, id, outcome),
                     Owner::Part(Reader::Batch(id), part) => {
                         executor.handle_reads(backend, (id, part), outcome)
                     }

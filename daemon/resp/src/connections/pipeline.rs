@@ -49,7 +49,7 @@ pub(super) struct Budget<'a> {
     /// Whether the gateway can afford more requests to save round trips.
     pub(super) is_idle: bool,
     /// Whether pipelined reads share their requests with those of other connections.
-    pub(super) shares_reads: bool,
+    pub(super) batches_reads: bool,
 }
 
 #[derive(Debug, Default)]
@@ -164,7 +164,7 @@ impl Run {
         let are_reads = || self.range(..count).all(|step| step.as_read().is_some());
         let has_lost = budget.health.has_lost();
         if map.partitions.len() == 1
-            || !has_lost && budget.shares_reads && count > READ_SWITCHES_MIN && are_reads()
+            || !has_lost && budget.batches_reads && count > READ_SWITCHES_MIN && are_reads()
         {
             return true;
         }

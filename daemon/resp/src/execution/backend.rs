@@ -83,7 +83,7 @@ pub(crate) enum Owner {
     /// The connection's commands, as one native transaction.
     Direct(ConnectionId),
     /// The ID of a transaction that the pipelines of several connections share.
-    Shared(u64),
+    Grouped(u64),
     /// The connection's unit, which another daemon runs.
     Forward(ConnectionId),
     /// A job's commit across partitions, once it is decided and once its keys are unlocked.

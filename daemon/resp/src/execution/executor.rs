@@ -3,13 +3,15 @@
 //! A unit is always in one [`State`], and [`routing`] alone chooses the next. It ends in [`Executor::finish`].
 
 mod additions;
+mod batcher;
 mod batches;
 mod bulk;
 mod delegation;
 mod direct;
 mod early;
 mod escalation;
-mod gathering;
+mod grouped_jobs;
+mod grouped_transactions;
 mod jobs;
 mod markers;
 mod mutations;
@@ -22,7 +24,6 @@ mod remote;
 mod routes;
 mod routing;
 mod scripts;
-mod sharing;
 mod states;
 #[cfg(test)]
 mod tests;
@@ -40,12 +41,13 @@ use super::sequences::completes;
 use super::unit::{Done, Route, Unit};
 use super::waiters::Waiters;
 use crate::cache::Cache;
+use batcher::Batcher;
 use bulk::Bulk;
 pub(crate) use bulk::WRITTEN_WORD_BYTES;
 pub(crate) use delegation::Delegation;
 use escalation::Escalations;
 pub(crate) use escalation::{Disconnect, Transfer};
-use gathering::Gathering;
+use grouped_transactions::GroupedTransaction;
 use jobs::Jobs;
 use markers::Markers;
 use parking::Parking;
@@ -56,8 +58,7 @@ use remote::RemoteUnits;
 use routes::Routes;
 use routing::Stage;
 use scripts::Scripts;
-use sharing::Sharing;
-use states::{State, States};
+use states::{State, States, WaitFor};
 
 /// The IDs of owners that are not connections start here.
 const FIRST_INTERNAL_OWNER: u64 = 1 << 61;
@@ -91,13 +92,13 @@ pub(crate) struct Executor {
     declined_additions: Cache<Bytes, Instant>,
     queues: Queues,
     parking: Parking,
-    /// The owners in [`State::Deferred`], in order of arrival.
+    /// The owners that wait for [`WaitFor::Pops`], in order of arrival.
     pushes: Vec<ConnectionId>,
-    pub(crate) reads: Reads,
+    reads: Reads,
     pub(crate) jobs: Jobs,
     scripts: Scripts,
-    gathering: Gathering,
-    sharing: Sharing,
+    batcher: Batcher,
+    grouped_transactions: Vec<GroupedTransaction>,
     markers: Markers,
     /// The messages to the daemon's other threads, by their indexes.
     pub(crate) delegations: VecDeque<(usize, Delegation)>,
@@ -159,13 +160,13 @@ impl Executor {
             Some(State::Direct(..)) => {
                 self.states.cancelled.insert(owner);
                 backend.give_up(Owner::Direct(owner));
-                self.cancel_shared(backend, owner);
+                self.cancel_grouped(backend, owner);
             }
             Some(&State::InJob(id)) => {
                 self.states.cancelled.insert(owner);
                 self.cancel_job(backend, id);
             }
-            Some(_) => {
+            Some(State::Waiting(..)) => {
                 let unit =
                     self.parking.remove(&mut self.states, owner).or_else(|| self.states.take_waiting(owner));
                 unit.into_iter().for_each(|unit| self.finish(backend, unit, Err(Failure::cancelled())));
@@ -244,7 +245,6 @@ impl Executor {
 
     pub(crate) fn has_work(&self) -> bool {
         !self.done.is_empty()
-            || self.reads.has_batch()
             || !self.escalations.outbox.is_empty()
             || !self.delegations.is_empty()
             || !self.jobs.sequences.woken.is_empty()
@@ -252,12 +252,8 @@ impl Executor {
 
     /// Starts what has waited for the end of the loop iteration, in order to share requests.
     pub(crate) fn flush(&mut self, backend: &mut Backend) {
-        if self.reads.has_batch() {
-            self.reads.start_shared(backend);
-        }
         self.markers.prune(&self.jobs);
-        self.start_gathered(backend);
-        self.start_shared(backend);
+        self.start_due_batches(backend);
         self.resume(backend);
     }
 
@@ -267,8 +263,7 @@ impl Executor {
             self.bulk.retry_at,
             self.parking.poll_timeout(),
             self.scripts.poll_timeout(),
-            self.gathering.poll_timeout(&self.jobs),
-            self.sharing.poll_timeout(),
+            self.batcher.poll_timeout(),
             self.markers.poll_timeout(),
         ])
     }
@@ -290,7 +285,7 @@ impl Executor {
             self.cancel_disconnected(backend);
             self.sweep_jobs(backend);
             for owner in self.states.owners(
-                |state| matches!(state, State::Queued(unit) | State::Following(unit) if unit.deadline <= now),
+                |state| matches!(state, State::Waiting(unit, WaitFor::Keys | WaitFor::Predecessor) if unit.deadline <= now),
             ) {
                 if let Some(unit) = self.states.take_waiting(owner) {
                     self.fail(backend, unit, Failure::timeout("it waited too long for a busy key"));

@@ -248,7 +248,7 @@ pub(super) struct Job {
     id: u64,
     pub(super) units: Vec<Unit>,
     /// Whether the units have separate keys, and share the job only to save commits.
-    pub(super) is_gathered: bool,
+    pub(super) is_grouped: bool,
     deadline: Deadline,
     pub(super) phase: Phase,
     attempt: Attempt,
@@ -473,7 +473,7 @@ impl Job {
 
     /// Begins a new attempt, with a turn on its keys, unless the units are better off in another job.
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Progress {
-        if self.is_gathered && !mutated!(cx.backend, SharedCommitWaits) {
+        if self.is_grouped && !mutated!(cx.backend, GroupedCommitWaits) {
             return self.abandon();
         }
         self.attempt = Attempt::default();

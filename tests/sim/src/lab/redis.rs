@@ -7,13 +7,13 @@ pub(crate) mod eviction;
 pub(crate) mod executors;
 mod faults;
 pub(crate) mod flushes;
+pub(crate) mod grouped_transactions;
 pub(crate) mod multiplexing;
 pub(crate) mod progress;
 pub(crate) mod pubsub;
 pub(crate) mod resends;
 pub(crate) mod scripts;
 pub(crate) mod separate_keys;
-pub(crate) mod sharing;
 #[cfg(test)]
 mod tests;
 pub(crate) mod threads;

@@ -83,13 +83,13 @@ impl Connection {
     }
 
     pub(super) fn start_run(&mut self, shared: &mut Shared) {
-        let Shared { backend, config, executor, now, .. } = &*shared;
+        let Shared { backend, config, executor, .. } = &*shared;
         let budget = Budget {
             health: &backend.health,
             // Reads must not fail with a write that waits for a fence.
             merges_writes: self.uncertain_writes.is_empty(),
             is_idle: backend.in_flight() < IDLE_REQUESTS + executor.waiters.queries_in_flight(),
-            shares_reads: executor.reads.is_sharing(*now),
+            batches_reads: executor.batches_reads(backend),
         };
         let map = backend.client.map().filter(|_| config.batches);
         let steps: Vec<Step> = self.run.next_unit(map, budget).cloned().collect();

@@ -25,7 +25,7 @@ use haystack_wire::Instant;
 use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 
 use super::Executor;
-use super::states::State;
+use super::states::{State, WaitFor};
 use crate::execution::backend::{Backend, ConnectionId, Failure, Outcome, Owner, too_much_data};
 use crate::execution::job::{check_key_count, fits_bulk_entry, removed_keys};
 use crate::execution::reservations::{RETRY_PERIOD, Wait, no_memory};
@@ -110,7 +110,7 @@ impl Executor {
         };
         // Parsing about doubles the memory of short words.
         let bytes = unit.reservation().map_or(0, |(it, bulk)| (2 * bulk.request_bytes).min(it.limit() / 2));
-        self.states.set(owner, State::Reserving(unit, bytes));
+        self.states.wait(unit, WaitFor::Memory(bytes));
         self.bulk.retry_at = Some(now);
         owner
     }
@@ -125,8 +125,8 @@ impl Executor {
             self.reserve_for_job(backend, id);
             answers.into_iter().for_each(|(part, outcome)| self.handle_job(backend, (id, part), outcome));
         }
-        for owner in self.states.owners(|state| matches!(state, State::Reserving(..))) {
-            if let Some(State::Reserving(unit, bytes)) = self.states.take(owner)
+        for owner in self.states.owners(|state| matches!(state, State::Waiting(_, WaitFor::Memory(_)))) {
+            if let Some(State::Waiting(unit, WaitFor::Memory(bytes))) = self.states.take(owner)
                 && let Some(unit) = self.reserve_for_unit(backend, unit, bytes)
             {
                 self.admit_bulk(backend, unit);
@@ -154,7 +154,7 @@ impl Executor {
                 return None;
             }
         }
-        self.states.set(unit.owner, State::Reserving(unit, bytes));
+        self.states.wait(unit, WaitFor::Memory(bytes));
         self.bulk.retry_at.get_or_insert(now + RETRY_PERIOD);
         None
     }
@@ -192,7 +192,7 @@ impl Executor {
                 backend.submit(Owner::Direct(unit.owner), request, unit.deadline);
                 self.states.set(unit.owner, State::Direct(unit, None));
             }
-            Ok(None) => drop(self.start_job(backend, vec![unit], false)),
+            Ok(None) => self.start_job(backend, vec![unit]),
             Err(failure) => self.finish(backend, unit, Err(failure)),
         }
     }

@@ -1,4 +1,4 @@
-//! Runs the units that need no job: native transactions, and pipelines of reads.
+//! Runs the units that are native transactions.
 //!
 //! The results of a native transaction tell what its keys held before, and the replies are computed on a view of those
 //! values.
@@ -147,20 +147,5 @@ impl Executor {
         self.counts.lookups.note_results(results);
         let done = unit.replies(true, results);
         self.finish(backend, unit, Ok(done))
-    }
-
-    pub(crate) fn handle_reads(&mut self, backend: &mut Backend, request: (u64, usize), outcome: Outcome) {
-        let before = self.reads.bytes;
-        let outcome = self.jobs.check_room(backend, before).and(outcome);
-        let ended = self.reads.handle_answer(backend, request, outcome, &mut self.counts.lookups);
-        self.jobs.bytes = self.jobs.bytes - before + self.reads.bytes;
-        for (unit, result) in ended {
-            self.states.take(unit.owner);
-            match result {
-                Some(Ok(done)) => self.finish(backend, unit, Ok(done)),
-                Some(Err(failure)) => self.fail(backend, unit, failure),
-                None => self.retry(backend, unit),
-            }
-        }
     }
 }

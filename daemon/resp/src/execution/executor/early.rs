@@ -21,7 +21,7 @@ use haystack_wire::message::chain::Predecessor;
 
 use super::Executor;
 use super::routing::{Next, Stage};
-use super::states::State;
+use super::states::{BatchKind, Queue, State, WaitFor};
 use crate::execution::backend::{Backend, ConnectionId};
 use crate::execution::sequences::Standing;
 use crate::execution::unit::{Method, Name, Route, Unit};
@@ -49,9 +49,11 @@ impl Executor {
                 unit.is_direct() && self.direct_predecessor(backend, earlier).is_some()
             }
             Some((State::Forwarded(..) | State::Delegated(..), true)) => true,
-            Some((State::Gathering(_) | State::Queued(_) | State::InJob(_), true)) => {
-                unit.sole_partition(backend).is_some_and(|group| backend.leads(group))
-            }
+            Some((
+                State::Waiting(_, WaitFor::Keys | WaitFor::Batch(Queue { kind: BatchKind::Job, .. }))
+                | State::InJob(_),
+                true,
+            )) => unit.sole_partition(backend).is_some_and(|group| backend.leads(group)),
             _ => false,
         }
     }
@@ -94,9 +96,7 @@ impl Executor {
     }
 
     pub(super) fn release_follower(&mut self, backend: &mut Backend, owner: ConnectionId) {
-        if matches!(self.states.all.get(&owner), Some(State::Following(_)))
-            && let Some(unit) = self.states.take_waiting(owner)
-        {
+        if let Some(unit) = self.states.take_if(owner, |wait| matches!(wait, WaitFor::Predecessor)) {
             self.route(backend, unit, Stage::Again);
         }
     }

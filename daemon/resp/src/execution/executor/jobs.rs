@@ -7,7 +7,7 @@ use haystack_commands::protocol::Limit;
 use haystack_instrument::mutate;
 use haystack_wire::Instant;
 
-use super::states::State;
+use super::states::{BatchKind, State};
 use super::{Delegation, Executor};
 use crate::IdMap;
 use crate::cache::Cache;
@@ -65,16 +65,18 @@ impl Jobs {
 }
 
 impl Executor {
-    /// Returns the job's ID.
-    pub(super) fn start_job(&mut self, backend: &mut Backend, units: Vec<Unit>, is_gathered: bool) -> u64 {
+    pub(super) fn start_job(&mut self, backend: &mut Backend, units: Vec<Unit>) {
         let id = self.next_id();
-        let units = if is_gathered { units } else { self.with_parked(backend, units) };
+        self.run_job(backend, id, units, false);
+    }
+
+    pub(super) fn run_job(&mut self, backend: &mut Backend, id: u64, units: Vec<Unit>, is_grouped: bool) {
+        let units = if is_grouped { units } else { self.with_parked(backend, units) };
         units.iter().for_each(|unit| self.states.set(unit.owner, State::InJob(id)));
         let mut job = Box::new(Job::new(id, backend.now, units, backend.limits));
-        job.is_gathered = is_gathered;
+        job.is_grouped = is_grouped;
         self.jobs.running.insert(id, job);
         self.advance(backend, id, Job::start);
-        id
     }
 
     pub(super) fn cancel_job(&mut self, backend: &mut Backend, id: u64) {
@@ -127,6 +129,9 @@ impl Executor {
         let progress = room.and_then(|()| step(job, &mut cx));
         if job.rounds != rounds {
             self.markers.plan(cx.now, id, job);
+        }
+        if !job.phase.is_reading() {
+            self.batcher.release(id);
         }
         self.counts.conflicts += std::mem::take(&mut job.conflicts);
         let is_cancelled = job.phase.may_abandon()
@@ -217,6 +222,7 @@ impl Executor {
         self.jobs.followed.remove(&id);
         self.jobs.unfollowed.remove(&id);
         self.bulk.paused.remove(&id);
+        self.batcher.release(id);
         job.units.iter().for_each(|unit| drop(self.states.take(unit.owner)));
         Some(job)
     }
@@ -242,9 +248,9 @@ impl Executor {
         let Some(job) = self.take_job(backend, id) else { return };
         let failure = failure.map(|failure| job.explain(now, failure));
         let last_slot = job.inputs.spans_partitions(backend).then(|| job.inputs.last_slot()).flatten();
-        let Job { units, evaluation, is_gathered, .. } = *job;
-        if is_gathered && (failure.is_some() || evaluation.results.is_empty()) {
-            self.gathering.pause(backend.now);
+        let Job { units, evaluation, is_grouped, .. } = *job;
+        if is_grouped && (failure.is_some() || evaluation.results.is_empty()) {
+            self.batcher.pause(backend, BatchKind::Job);
         }
         if failure.is_none() {
             self.note_effects(backend.now, &units, &evaluation);

@@ -15,8 +15,8 @@ use crate::execution::backend::{Backend, Failure, Owner, Reader};
 use crate::execution::job::Job;
 use crate::execution::snapshot::Round;
 
-/// How long a gathered job's read may take before a marker follows it, and how long a suspended script's read.
-const GATHERED_DELAY: Duration = Duration::from_millis(2);
+/// How long a grouped job's read may take before a marker follows it, and how long a suspended script's read.
+const GROUPED_DELAY: Duration = Duration::from_millis(2);
 const DEMAND_DELAY: Duration = Duration::from_millis(20);
 
 /// When each marker is due, with its job and the number of the round that it follows.
@@ -31,7 +31,7 @@ impl Markers {
     /// Plans a marker for a round that has just begun, if others would wait with it.
     pub(super) fn plan(&mut self, now: Instant, id: u64, job: &Job) {
         let delay =
-            job.phase.is_supplying().then_some(DEMAND_DELAY).or(job.is_gathered.then_some(GATHERED_DELAY));
+            job.phase.is_supplying().then_some(DEMAND_DELAY).or(job.is_grouped.then_some(GROUPED_DELAY));
         self.0.extend(delay.map(|delay| (now + delay, id, job.rounds)));
     }
 
@@ -59,10 +59,10 @@ impl Markers {
 impl Executor {
     /// Gives up a round that its marker has overtaken.
     pub(crate) fn handle_marker(&mut self, backend: &mut Backend, id: u64, number: u32) {
-        if round_of(&self.jobs, id, number).is_none() || mutated!(backend, SharedReadWaits) {
+        if round_of(&self.jobs, id, number).is_none() || mutated!(backend, GroupedReadWaits) {
             return;
         }
-        if self.jobs.running[&id].is_gathered {
+        if self.jobs.running[&id].is_grouped {
             backend.cancel_reads(Reader::Job(id));
             self.end_job(backend, id, Some(Failure::Unmergeable));
             self.resume(backend);

@@ -14,7 +14,7 @@ use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{AwaitedKey, Query};
 
-use super::states::{State, States};
+use super::states::{State, States, WaitFor};
 use crate::IdMap;
 use crate::execution::backend::{Backend, ConnectionId, Owner};
 use crate::execution::unit::Unit;
@@ -67,12 +67,12 @@ impl Parking {
         if !mutated!(backend, ParkedPopKept) {
             self.timers.extend(unit.lingers_until().zip(Some(unit.owner)));
         }
-        states.set(unit.owner, State::Parked(unit, place.1));
+        states.wait(unit, WaitFor::Push(place.1));
     }
 
     /// Takes an owner's unit if it is parked.
     pub(super) fn remove(&mut self, states: &mut States, owner: ConnectionId) -> Option<Unit> {
-        let Some(State::Parked(unit, order)) = states.all.get(&owner) else { return None };
+        let Some(State::Waiting(unit, WaitFor::Push(order))) = states.all.get(&owner) else { return None };
         for key in awaited(unit) {
             self.lines.get_mut(key).map(|line| line.remove(&(unit.submitted, *order, owner)));
         }

@@ -3,7 +3,7 @@
 //! A unit joins the queues of all its keys at once, and stays in them until it ends or its commit joins the chain.
 //! All queues therefore agree on the order of any two units, so no unit starves and none deadlock.
 //!
-//! Optimistic writes, and writes across partitions that [share](super::sharing) no transaction, queue here. The waiting
+//! Optimistic writes, and writes across partitions that are not [grouped](super::grouped_transactions), queue here. The waiting
 //! units then share one job, so a hot key has one contender per gateway.
 //! Reads across partitions join the queues once a validation of their keys has failed, because
 //! a turn for each reader would starve the writers.
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use super::states::{State, States};
+use super::states::{State, States, WaitFor};
 use crate::execution::backend::ConnectionId;
 use crate::execution::unit::Unit;
 
@@ -54,7 +54,7 @@ impl Queues {
     /// Makes a unit that was running wait again, at its old position.
     pub(super) fn put_back(&mut self, states: &mut States, unit: Unit) {
         self.candidates.insert(unit.owner);
-        states.set(unit.owner, State::Queued(unit));
+        states.wait(unit, WaitFor::Keys);
     }
 
     /// Puts the units of a running job in front of all others again. Every queue still has them in the same order.
@@ -117,7 +117,7 @@ impl Queues {
         while let Some(owner) =
             if batch.is_empty() { self.candidates.pop_first() } else { followers.pop_first() }
         {
-            let Some(State::Queued(unit)) = states.all.get(&owner) else { continue };
+            let Some(State::Waiting(unit, WaitFor::Keys)) = states.all.get(&owner) else { continue };
             let mut is_next = true;
             unit.for_each_key(|key, _| {
                 is_next = is_next && self.keys[key].get(taken.get(key).copied().unwrap_or(0)) == Some(&owner);
@@ -158,7 +158,7 @@ mod tests {
         for (owner, keys) in (1..).map(ConnectionId).zip(all) {
             let delete = Native::each(keys.split(' ').map(|key| (key.into(), Change::Delete)), Output::Count);
             let mut unit = Unit::new(owner, vec![Step::Op(Op::Native(delete))], Instant::ZERO);
-            if queues.enter(&mut unit) { running.push(unit) } else { states.set(owner, State::Queued(unit)) }
+            if queues.enter(&mut unit) { running.push(unit) } else { states.wait(unit, WaitFor::Keys) }
         }
         (queues, states, running)
     }

@@ -6,11 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_instrument::mutated;
 use haystack_wire::Instant;
-use haystack_wire::ids::GroupId;
 use haystack_wire::message::addition::Addition;
 
 use super::Executor;
-use super::states::{Probed, State};
+use super::states::{BatchKind, Probed, Queue, State, WaitFor};
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Outcome, Reader};
 use crate::execution::job::is_contended;
 use crate::execution::snapshot::{Mode, Round, Wants};
@@ -43,8 +42,7 @@ pub(super) enum Next {
     Queue,
     Start,
     Add(Addition),
-    /// The unit shares a transaction with this home.
-    Share(GroupId),
+    Batch(Queue),
 }
 
 impl Executor {
@@ -55,24 +53,24 @@ impl Executor {
             Next::Skip => self.finish(backend, unit, Err(Failure::Skipped)),
             Next::Follow(earlier) => {
                 self.jobs.sequences.wait_for(earlier, unit.owner);
-                self.states.set(unit.owner, State::Following(unit))
+                self.states.wait(unit, WaitFor::Predecessor)
             }
             Next::Delegate(thread) => self.delegate(backend, unit, thread),
             Next::Reserve => self.admit_bulk(backend, unit),
             Next::Escalate => self.escalate(backend, unit),
             Next::Read => {
-                self.states.set(unit.owner, State::Reading);
-                self.reads.add(backend, unit)
+                let id = self.next_id();
+                self.start_reads(backend, id, vec![unit], false)
             }
             Next::Defer => {
                 self.pushes.push(unit.owner);
-                self.states.set(unit.owner, State::Deferred(unit))
+                self.states.wait(unit, WaitFor::Pops)
             }
             Next::Probe(probed, keys) => self.probe(backend, unit, probed, keys),
             Next::Forward => self.forward(backend, unit, false),
             Next::Queue => self.enqueue(backend, unit),
             Next::Add(addition) => self.start_addition(backend, unit, addition),
-            Next::Share(home) => self.share(unit, home),
+            Next::Batch(queue) => self.add_to_batch(backend, unit, queue),
             Next::Start => self.start(backend, unit),
         }
     }
@@ -95,9 +93,9 @@ impl Executor {
         } else if unit.is_pipeline()
             && unit.footprint.is_none()
             && unit.steps.iter().all(|step| step.as_read().is_some())
-            && (!spans || self.reads.is_sharing(now))
+            && (!spans || self.batches_reads(backend))
         {
-            return Next::Read;
+            return if spans { Next::Batch(Queue { kind: BatchKind::Read, home: None }) } else { Next::Read };
         } else if unit.method != Method::QueuedJob && !(spans && self.is_contended_read(now, unit)) {
             return Next::Start;
         }
@@ -120,9 +118,9 @@ impl Executor {
         if let Some(addition) = self.addition_for(backend, unit) {
             return Next::Add(addition);
         }
-        if spans && let Some(home) = self.sharing.home_of(backend, unit) {
+        if spans && let Some(queue) = self.transaction_queue(backend, unit) {
             let silent = silent(unit);
-            return if silent.is_empty() { Next::Share(home) } else { Next::Probe(Probed::Keys, silent) };
+            return if silent.is_empty() { Next::Batch(queue) } else { Next::Probe(Probed::Keys, silent) };
         }
         let is_busy = |key: &Bytes| {
             self.queues.is_busy(key)
@@ -161,9 +159,7 @@ impl Executor {
     /// Starts the pushes for which clients were woken. Those clients' attempts have been submitted.
     pub(crate) fn admit_pushes(&mut self, backend: &mut Backend) {
         for owner in std::mem::take(&mut self.pushes) {
-            if matches!(self.states.all.get(&owner), Some(State::Deferred(_)))
-                && let Some(unit) = self.states.take_waiting(owner)
-            {
+            if let Some(unit) = self.states.take_if(owner, |wait| matches!(wait, WaitFor::Pops)) {
                 self.route(backend, unit, Stage::Again);
             }
         }
@@ -178,7 +174,7 @@ impl Executor {
         };
         let reader = Reader::Probe(unit.owner, self.next_id());
         let round = Round::start(backend, reader, Mode::Confirmed, Wants::versions_of(&keys), deadline);
-        self.states.set(unit.owner, State::Probing(unit, probed, Box::new(round)));
+        self.states.wait(unit, WaitFor::Probe(probed, Box::new(round)));
     }
 
     pub(crate) fn handle_probe(
@@ -187,7 +183,9 @@ impl Executor {
         (owner, id, part): (ConnectionId, u64, usize),
         outcome: Outcome,
     ) {
-        let Some(State::Probing(_, probed, round)) = self.states.all.get_mut(&owner) else { return };
+        let Some(State::Waiting(_, WaitFor::Probe(probed, round))) = self.states.all.get_mut(&owner) else {
+            return;
+        };
         if round.reader != Reader::Probe(owner, id) {
             return;
         }
@@ -216,12 +214,12 @@ impl Executor {
             // The client has found its keys empty, and the parking's query notices if that has changed.
             self.parking.park(backend, &mut self.states, unit);
         } else if self.queues.enter(&mut unit) {
-            match self.gathers_in(backend, &unit) {
-                Some(group) => self.gather(unit, group),
+            match self.job_queue(backend, &unit) {
+                Some(queue) => self.add_to_batch(backend, unit, queue),
                 None => self.start(backend, unit),
             }
         } else {
-            self.states.set(unit.owner, State::Queued(unit));
+            self.states.wait(unit, WaitFor::Keys);
         }
     }
 
@@ -250,7 +248,7 @@ impl Executor {
             }
             match self.next_batch(backend).map(<[Unit; 1]>::try_from) {
                 Some(Ok([unit])) => self.start(backend, unit),
-                Some(Err(units)) => drop(self.start_job(backend, units, false)),
+                Some(Err(units)) => self.start_job(backend, units),
                 None => return,
             }
         }
@@ -258,10 +256,6 @@ impl Executor {
 
     #[inline]
     fn start(&mut self, backend: &mut Backend, unit: Unit) {
-        if unit.is_direct() {
-            self.start_direct(backend, unit)
-        } else {
-            self.start_job(backend, vec![unit], false);
-        }
+        if unit.is_direct() { self.start_direct(backend, unit) } else { self.start_job(backend, vec![unit]) }
     }
 }

@@ -5,32 +5,31 @@
 //!
 //! ```text
 //! submitted
-//!     |      +<------------------------------- had no effect, and may run again ---------------------------+
-//!     v      v                                                                                             |
-//!   [ decide ] -- a push for blocked clients --> Deferred -- they are parked ----------------------------->+
-//!     |  |  |  -- a partition may be down -----> Probing --- it has answered ----------------------------->+
-//!     |  |  |  -- the anchor is elsewhere -----> Forwarded - declined ------------------------------------>+
-//!     |  |  |  -- another thread's partition --> Delegated                                                 |
-//!     |  |  |  -- it has started early --------> Following - the previous unit has sent its commit ------->+
-//!     |  |  |  -- a short write to free keys --> Gathering - its shared job has ended without effect ----->+
-//!     |  |  |  -- pipelined writes that span --> Sharing --- its shared transaction has had no effect ---->+
-//!     |  |  |  -- a pipeline of reads ---------> Reading --- its shared batch has failed ----------------->+
-//!     |  |  |  -- too large for this lane -----> Escalated                                                 |
-//!     |  |  +---- in the bulk lane ------------> Reserving -+                                              |
-//!     |  +------- it cannot conflict -----------------------+--> Direct - needs a read ------------------->+
-//!     |                                                     |                                              |
-//!     +---------- it can --> Queued -- its keys are free ---+--> InJob -- no result ---------------------->+
-//!                     |        ^                                  |  ^
-//!                     |        +-- its time is up, or news --+    |  | a push takes it along
-//!                     +-- a pop of empty keys -------------> Parked <+ (from InJob: it has found nothing)
+//!     |      +<------------------------------- had no effect, and may run again --------------------------------+
+//!     v      v                                                                                                  |
+//!   [ decide ] -- a push for blocked clients --> Waiting for Pops -- they are parked -------------------------->+
+//!     |  |  |  -- a partition may be down -----> Waiting for Probe -- it has answered ------------------------->+
+//!     |  |  |  -- it has started early --------> Waiting for Predecessor -- that has sent its commit ---------->+
+//!     |  |  |  -- the anchor is elsewhere -----> Forwarded -- declined ---------------------------------------->+
+//!     |  |  |  -- another thread's partition --> Delegated                                                      |
+//!     |  |  |  -- too large for this lane -----> Escalated                                                      |
+//!     |  |  |  -- in the bulk lane ------------> Waiting for Memory --+                                         |
+//!     |  |  +---- it can join other units -----> Waiting for Batch ---+--> Reading -- its batch has failed ---->+
+//!     |  +------- it cannot conflict ---------------------------------+--> Direct -- no result ---------------->+
+//!     |                                                               |                                         |
+//!     +---------- it can --> Waiting for Keys -- they are free -------+--> InJob -- no result ----------------->+
+//!                     |        ^                                            |  ^
+//!                     |        +-- its time is up, or news --+              |  | a push takes it along
+//!                     +-- a pop of empty keys --> Waiting for Push <--------+--+ (from InJob: it has found nothing)
 //! ```
 //!
-//! Every state can end the unit with its replies or a failure, except that `Deferred` and `Parked` end it only by
+//! Every state can end the unit with its replies or a failure, except that the waits for pops and for a push end it only by
 //! cancellation.
 
 use std::collections::BTreeSet;
 
 use haystack_client_core::OpId;
+use haystack_wire::ids::GroupId;
 
 use crate::IdMap;
 use crate::execution::backend::ConnectionId;
@@ -40,23 +39,9 @@ use crate::execution::unit::{Route, Unit};
 
 #[derive(Debug)]
 pub(super) enum State {
-    /// A push that waits until the blocked clients that it will serve are parked.
-    Deferred(Unit),
-    /// The unit waits for partitions to answer a read, before it is sent or holds any key.
-    Probing(Unit, Probed, Box<Round>),
-    /// The unit waits until its connection's previous unit has sent its commit.
-    Following(Unit),
-    /// The unit has its keys, and waits for the end of the loop iteration to share a job with others.
-    Gathering(Unit),
-    /// A pipeline across partitions that waits to share a transaction with others.
-    Sharing(Unit),
-    /// The unit waits in the queues of its keys.
-    Queued(Unit),
-    /// A blocking pop that waits for a push, with its order of arrival.
-    Parked(Unit, u64),
-    /// In the bulk lane, the unit waits for this much memory.
-    Reserving(Unit, usize),
-    /// The unit is one native request, with this operation if that has started and is not shared.
+    /// The unit has no request in flight that could take effect, so it can be cancelled at once.
+    Waiting(Unit, WaitFor),
+    /// The unit is one native request, with this operation if that has started and is not grouped.
     Direct(Unit, Option<OpId>),
     /// This other thread of the daemon owns the unit, which had this route here.
     Delegated(usize, Route),
@@ -70,6 +55,42 @@ pub(super) enum State {
     Escalated { runs_on: bool },
 }
 
+#[derive(Debug)]
+pub(super) enum WaitFor {
+    /// The unit is a push, and the blocked clients that it will serve have yet to be parked.
+    Pops,
+    /// Partitions must answer a read, before the unit is sent or holds any key.
+    Probe(Probed, Box<Round>),
+    /// The previous unit of the connection has yet to send its commit.
+    Predecessor,
+    /// The start of this queue's next batch.
+    Batch(Queue),
+    /// The unit is in the queues of its keys.
+    Keys,
+    /// The unit is a parked pop, with this order of arrival.
+    Push(u64),
+    /// This many bytes, in the bulk lane.
+    Memory(usize),
+}
+
+/// The units that may form a batch (`batcher.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Queue {
+    pub(super) kind: BatchKind,
+    /// The partition that decides the batch's commit.
+    pub(super) home: Option<GroupId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum BatchKind {
+    /// Pipelined reads across partitions (`reads.rs`).
+    Read,
+    /// Short optimistic writes to separate keys (`grouped_jobs.rs`).
+    Job,
+    /// Pipelined writes across partitions (`grouped_transactions.rs`).
+    Transaction,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Probed {
     /// The unit runs here if its anchor does not answer.
@@ -80,16 +101,8 @@ pub(super) enum Probed {
 
 impl State {
     pub(super) const fn unit(&self) -> Option<&Unit> {
-        use State::{
-            Deferred, Direct, Following, Forwarded, Gathering, Parked, Probing, Queued, Reserving, Sharing,
-        };
         match self {
-            Deferred(unit) | Probing(unit, ..) | Queued(unit) | Parked(unit, _) | Reserving(unit, _) => {
-                Some(unit)
-            }
-            Following(unit) | Gathering(unit) | Sharing(unit) | Direct(unit, _) | Forwarded(unit, _) => {
-                Some(unit)
-            }
+            Self::Waiting(unit, _) | Self::Direct(unit, _) | Self::Forwarded(unit, _) => Some(unit),
             Self::Reading | Self::InJob(_) | Self::Delegated(..) | Self::Escalated { .. } => None,
         }
     }
@@ -111,20 +124,29 @@ impl States {
     }
 
     #[inline]
+    pub(super) fn wait(&mut self, unit: Unit, wait: WaitFor) {
+        self.set(unit.owner, State::Waiting(unit, wait));
+    }
+
+    #[inline]
     pub(super) fn take(&mut self, owner: ConnectionId) -> Option<State> {
         self.all.swap_remove(&owner)
     }
 
-    /// Takes a unit that has no request in flight that could take effect.
     pub(super) fn take_waiting(&mut self, owner: ConnectionId) -> Option<Unit> {
-        use State::{Deferred, Following, Gathering, Parked, Probing, Queued, Reserving, Sharing};
+        self.take_if(owner, |_| true)
+    }
+
+    /// Takes an owner's unit if its wait matches. It may have been cancelled, and the owner may have another by now.
+    pub(super) fn take_if(
+        &mut self,
+        owner: ConnectionId,
+        matches: impl Fn(&WaitFor) -> bool,
+    ) -> Option<Unit> {
         match self.take(owner)? {
-            Deferred(unit) | Probing(unit, ..) | Queued(unit) | Parked(unit, _) | Reserving(unit, _) => {
-                Some(unit)
-            }
-            Following(unit) | Gathering(unit) | Sharing(unit) => Some(unit),
-            running => {
-                self.set(owner, running);
+            State::Waiting(unit, wait) if matches(&wait) => Some(unit),
+            other => {
+                self.set(owner, other);
                 None
             }
         }

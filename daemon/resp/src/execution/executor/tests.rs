@@ -50,15 +50,15 @@ fn start(limits: Limits) -> (Executor, Backend) {
     (Executor::default(), backend)
 }
 
-/// Checks the name of the owner's state, or of its result.
+/// Checks the name of the owner's state, wait or result.
 #[track_caller]
 fn expect(executor: &Executor, name: &str) {
     let done = executor.done.iter().rfind(|ended| ended.owner == OWNER);
-    let found = executor
-        .states
-        .all
-        .get(&OWNER)
-        .map_or_else(|| format!("{:?}", done.unwrap().result), |it| format!("{it:?}"));
+    let found = match executor.states.all.get(&OWNER) {
+        Some(State::Waiting(_, wait)) => format!("{wait:?}"),
+        Some(state) => format!("{state:?}"),
+        None => format!("{:?}", done.unwrap().result),
+    };
     assert!(found.starts_with(name), "{found}");
 }
 
@@ -79,7 +79,7 @@ fn a_direct_read_of_an_empty_value_continues_in_a_job() {
     expect(executor, "Ok(Replies([Bulk(b\"\")]))");
     executor.submit(backend, unit("GET a; GET b"));
     expect(executor, "Reading");
-    executor.handle_reads(backend, (1, 0), absent(2));
+    executor.handle_reads(backend, (2, 0), absent(2));
     expect(executor, "Ok(Replies([Nil, Nil]))");
 }
 
@@ -89,9 +89,9 @@ fn a_write_probes_queues_runs_in_a_job_and_escalates() {
     executor.submit(backend, Unit { owner: ConnectionId(2), ..unit("HSETNX k a 1") });
     backend.health.is_out_of_touch = true;
     executor.submit(backend, unit("HSETNX k b 1"));
-    expect(executor, "Probing");
+    expect(executor, "Probe");
     executor.handle_probe(backend, (OWNER, 2, 0), absent(1));
-    expect(executor, "Queued");
+    expect(executor, "Keys");
     executor.cancel(backend, ConnectionId(2));
     expect(executor, "InJob");
     executor.handle_job(backend, (3, 0), Err(Failure::too_large(&backend.limits)));
@@ -100,7 +100,7 @@ fn a_write_probes_queues_runs_in_a_job_and_escalates() {
     let (lane, lane_backend) = &mut start(Limits::large(TIMEOUT, 1 << 20));
     let Some(Transfer::Run(unit)) = executor.escalations.outbox.pop_front() else { panic!("no transfer") };
     let owner = lane.accept(lane_backend, *unit);
-    assert!(matches!(lane.states.all[&owner], State::Reserving(..)));
+    assert!(matches!(lane.states.all[&owner], State::Waiting(_, WaitFor::Memory(_))));
     lane.handle_timeout(lane_backend);
     lane.handle_job(lane_backend, (2, 0), absent(1));
     lane.handle_job(lane_backend, (2, 0), executed(Vec::new()));
@@ -136,16 +136,40 @@ fn a_push_waits_until_the_pop_that_it_wakes_is_parked() {
     let place = executor.waiters.arrive(OWNER, None);
     executor.waiters.sleep(place, &command, &[KeyState { len: 0, token: None }]);
     executor.submit(backend, Unit { owner: push, ..unit("RPUSH q 1") });
-    assert!(matches!(executor.states.all[&push], State::Deferred(_)));
+    assert!(matches!(executor.states.all[&push], State::Waiting(_, WaitFor::Pops)));
     let (reserved, claim_keys, progress) = Default::default();
     let attempt = Attempt { command, has_waited: true, reserved, claim_keys, first_claim: 0, progress };
     let pop = Unit::new(OWNER, vec![Step::Op(attempt.into_op())], NOW + TIMEOUT);
     executor.submit(backend, Unit { kind: Kind::Lingering(NOW + TIMEOUT), ..pop });
-    expect(executor, "Parked");
+    expect(executor, "Push");
     executor.admit_pushes(backend);
     assert!(matches!(executor.states.all[&push], State::InJob(1)));
     executor.handle_parking(backend, 2);
-    expect(executor, "Queued");
+    expect(executor, "Keys");
+}
+
+#[test]
+fn running_batches_hold_back_their_queue_until_one_ends_or_fails() {
+    let (executor, backend) = &mut start(Limits::SMALL);
+    let queue = states::Queue { kind: states::BatchKind::Read, home: None };
+    for owner in [2, 3, 4].map(ConnectionId) {
+        executor.add_to_batch(backend, Unit { owner, ..unit("GET a; GET b") }, queue);
+        executor.flush(backend);
+    }
+    let is_reading =
+        |executor: &Executor, owner| matches!(executor.states.all[&ConnectionId(owner)], State::Reading);
+    assert_eq!([2, 3, 4].map(|owner| is_reading(executor, owner)), [true, true, false]);
+    executor.handle_reads(backend, (1, 0), absent(2));
+    executor.flush(backend);
+    assert!(is_reading(executor, 4));
+
+    executor.add_to_batch(backend, unit("GET a; GET b"), queue);
+    executor.flush(backend);
+    expect(executor, "Batch");
+    executor.handle_reads(backend, (2, 0), Err(Failure::timeout("a key was locked")));
+    executor.flush(backend);
+    assert!(!executor.batches_reads(backend) && is_reading(executor, 3));
+    expect(executor, "Reading");
 }
 
 #[test]

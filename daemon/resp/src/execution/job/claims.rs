@@ -66,7 +66,7 @@ impl Job {
     /// Finds the claims, and then commits. The queues were read earlier, so a pop or return that the search misses
     /// changes a version that the commit tests.
     pub(super) fn search_claims(&mut self, cx: &mut Context<'_>) -> JobResult {
-        if self.is_gathered {
+        if self.is_grouped {
             return Ok(self.abandon());
         }
         // Unlike the leader's check of a commit, a search does not see pending entries.

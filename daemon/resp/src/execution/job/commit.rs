@@ -186,7 +186,7 @@ impl Job {
             return Ok(self.submit_large(cx, transaction));
         }
         let is_chainable = self.is_chainable(cx, &transaction);
-        if self.is_gathered && (!is_chainable || self.attempt.link.has_predecessors()) {
+        if self.is_grouped && (!is_chainable || self.attempt.link.has_predecessors()) {
             return Ok(self.abandon());
         }
         let Some(after) = self.attempt.link.name_predecessors(cx, is_chainable) else {
@@ -202,7 +202,7 @@ impl Job {
                     .iter()
                     .any(|op| self.inputs.is_drained_by(op) || self.inputs.is_of_groups(op)),
             unclaimed: self.assumed_unclaimed(),
-            is_immediate: self.is_gathered && !mutated!(cx.backend, SharedCommitWaits),
+            is_immediate: self.is_grouped && !mutated!(cx.backend, GroupedCommitWaits),
         };
         let Some(receipts) = receipts(&mut self.units, cx, &mut transaction) else {
             return Ok(self.abandon());

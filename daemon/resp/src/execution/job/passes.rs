@@ -31,8 +31,8 @@ use crate::execution::unit::Unit;
 const INTERRUPTIONS_MAX: u32 = 8;
 /// It also does so after this time, so that it does not outlast its turn.
 const EVALUATION_TIME_MAX: Duration = Duration::from_millis(150);
-/// A gathered job gives up after this many passes, since one of its units is then delaying the others.
-const GATHERED_PASSES_MAX: u32 = 2;
+/// A grouped job gives up after this many passes, since one of its units is then delaying the others.
+const GROUPED_PASSES_MAX: u32 = 2;
 /// After this many passes, a job commits the commands that miss no data, so that they do not wait for the others.
 const SHARED_PASSES_MAX: u32 = 6;
 /// After this many passes, scripts [imitate](Guessing::Imitation) earlier replies.
@@ -158,7 +158,7 @@ impl Job {
     /// Reads what the finished pass has missed.
     pub(super) fn supplement(&mut self, cx: &mut Context<'_>) -> JobResult {
         self.attempt.passes += 1;
-        if self.is_gathered && self.attempt.passes > GATHERED_PASSES_MAX {
+        if self.is_grouped && self.attempt.passes > GROUPED_PASSES_MAX {
             return Ok(self.abandon());
         }
         let passes_max = self.inputs.limits.passes;
