@@ -1,5 +1,5 @@
 //! `Wait` queries that a leader holds until a key's version differs from what the client has seen
-//! (daemon/resp/src/execution/waiters.rs).
+//! (daemon/resp/src/execution/executor/waiters.rs).
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;

@@ -1,6 +1,8 @@
 //! Blocking commands, and the elements that they have popped (docs/reference/redis.md#blocking-commands).
 
 mod command;
+mod orphans;
+pub(super) mod returns;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -9,13 +11,13 @@ use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
 
 pub(super) use self::command::{Blocked, End, Needs, Next};
+use self::orphans::Orphans;
+use self::returns::{Popped, Returns};
 use super::config::Config;
 use crate::execution::backend::{Backend, ConnectionId};
-use crate::execution::orphans::Orphans;
-use crate::execution::returns::{Popped, Returns};
+use crate::execution::executor::waiters::{Place, Waiters};
 use crate::execution::task::Outcome;
 use crate::execution::threads::{BLOCKING_THREAD, Thread};
-use crate::execution::waiters::{Place, Waiters};
 
 /// What a gateway keeps for all its blocking commands.
 #[derive(Debug, Default)]

@@ -34,6 +34,7 @@ pub use self::inspection::PendingFindings;
 use self::lanes::BulkUnit;
 use super::alarms::Alarm;
 use super::blocking::BlockedClients;
+use super::blocking::returns::Returns;
 use super::clients::{Clients, Interrupt, Users};
 use super::cluster::{Cluster, Peer};
 use super::config::{Config, Port};
@@ -42,6 +43,7 @@ use super::failover::{Failover, Sentinel};
 use super::login::Logins;
 use super::memory::Memory;
 use super::pool::{Allowances, Pool};
+use super::pubsub::receiver::PubSub;
 use super::resends::{Guard, Progress};
 use super::shared::{Process, Shared};
 use super::statistics::{Refused, Statistics, Stats};
@@ -49,8 +51,6 @@ use crate::execution::backend::{Backend, ConnectionId, Owner, Reader};
 use crate::execution::contact::Contact;
 use crate::execution::executor::{Counts, Executor};
 use crate::execution::obstacles::Obstacles;
-use crate::execution::pubsub::PubSub;
-use crate::execution::returns::Returns;
 use crate::execution::threads::{BLOCKING_THREAD, Thread};
 use crate::id_map::IdMap;
 
@@ -698,9 +698,9 @@ mod tests {
     use haystack_wire::ids::{ClusterId, GroupId, LogIndex, SessionId};
 
     use super::*;
+    use crate::connections::blocking::returns::Popped;
     use crate::connections::work::Form;
     use crate::execution::backend::{Failure, UncertainWrite};
-    use crate::execution::returns::Popped;
 
     /// Otherwise `enforce_memory_limit` would evict the same connection forever.
     #[test]

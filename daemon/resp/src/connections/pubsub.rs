@@ -1,6 +1,11 @@
 //! A connection's subscriptions and messages (docs/reference/redis.md#pubsub). [`PubSub`] has those of the whole gateway.
 
 mod channels;
+mod follower;
+pub(super) mod receiver;
+mod roster;
+mod setting;
+mod subscriptions;
 
 use std::collections::BTreeSet;
 
@@ -12,13 +17,13 @@ use haystack_commands::table::{Command, Kind, Local, PubSub as Verb};
 use haystack_wire::Instant;
 
 pub(super) use self::channels::inspect_pubsub;
+use self::receiver::{Gate, Horizon, PubSub};
 use super::clients::User;
 use super::config::Port;
 use super::pipeline::Output;
 use super::session::Session;
 use crate::execution::audience::Audience;
 use crate::execution::backend::{Backend, ConnectionId};
-use crate::execution::pubsub::{Gate, Horizon, PubSub};
 
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {

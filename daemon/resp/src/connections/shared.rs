@@ -16,6 +16,7 @@ use super::failover::{Failover, Sentinel};
 use super::login::Logins;
 use super::memory::Memory;
 use super::pool::Pool;
+use super::pubsub::receiver::PubSub;
 use super::resends::Guard;
 use super::scripts::Scripts;
 use super::session::Session;
@@ -23,7 +24,6 @@ use super::statistics::Statistics;
 use crate::execution::backend::{Backend, ConnectionId};
 use crate::execution::census::KeyCounter;
 use crate::execution::executor::Executor;
-use crate::execution::pubsub::PubSub;
 use crate::execution::survey::Surveys;
 use crate::execution::tracking::Tracking;
 

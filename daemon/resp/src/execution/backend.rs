@@ -247,7 +247,7 @@ pub(crate) struct Backend {
     pub(crate) client: Client,
     /// The copy of the client's map that tasks share.
     map: Option<Arc<PartitionMap>>,
-    pub(super) rng: Rng,
+    pub(crate) rng: Rng,
     pub(crate) mutations: Mutations,
     pub(crate) audience: Audience,
     /// How many of the flights are [in the background](Owner::is_background).

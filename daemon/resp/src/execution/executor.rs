@@ -27,6 +27,7 @@ mod scripts;
 mod states;
 #[cfg(test)]
 mod tests;
+pub(crate) mod waiters;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -39,7 +40,6 @@ use super::backend::{Backend, ConnectionId, Failure, LEVEL_REFUSALS_MAX, Owner};
 use super::lookups::Lookups;
 use super::sequences::completes;
 use super::unit::{Done, Route, Unit};
-use super::waiters::Waiters;
 use crate::cache::Cache;
 use batcher::Batcher;
 use bulk::Bulk;
@@ -59,6 +59,7 @@ use routes::Routes;
 use routing::Stage;
 use scripts::Scripts;
 use states::{State, States, WaitFor};
+use waiters::Waiters;
 
 /// The IDs of owners that are not connections start here.
 const FIRST_INTERNAL_OWNER: u64 = 1 << 61;

@@ -538,4 +538,4 @@ impl Walk {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

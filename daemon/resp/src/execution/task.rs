@@ -37,7 +37,7 @@ pub(crate) enum Call {
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {
     pub(crate) now: Instant,
-    pub(super) map: Option<Arc<PartitionMap>>,
+    pub(crate) map: Option<Arc<PartitionMap>>,
     pub(super) level: Level,
     pub(super) calls: Vec<(usize, Call)>,
     pub(super) answer: Option<(usize, Outcome)>,
@@ -58,11 +58,11 @@ impl Deref for Io {
 
 impl Io {
     /// Starts a call. [`Self::receive`] returns its outcome with the same tag.
-    pub(super) fn send(&self, tag: usize, call: Call) {
+    pub(crate) fn send(&self, tag: usize, call: Call) {
         self.write().calls.push((tag, call));
     }
 
-    pub(super) async fn receive(&self) -> (usize, Outcome) {
+    pub(crate) async fn receive(&self) -> (usize, Outcome) {
         poll_fn(|_| self.write().answer.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
@@ -83,7 +83,7 @@ impl Io {
     }
 
     /// The latest partition map, which this fetches if there is none yet.
-    pub(super) async fn map(&self) -> Result<Arc<PartitionMap>, Failure> {
+    pub(crate) async fn map(&self) -> Result<Arc<PartitionMap>, Failure> {
         let known = || self.read().map.clone();
         loop {
             if let Some(map) = known() {

@@ -47,7 +47,7 @@ impl Thread {
     }
 
     /// An offset that keeps the IDs which this gateway makes up apart from those of the others.
-    pub(super) const fn first_id(self) -> u64 {
+    pub(crate) const fn first_id(self) -> u64 {
         (self.index as u64) << 48
     }
 }

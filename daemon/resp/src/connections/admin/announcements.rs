@@ -5,9 +5,9 @@ use haystack_commands::event_classes::EventClasses;
 use haystack_wire::Instant;
 use haystack_wire::message::inspection::Control;
 
+use crate::connections::pubsub::receiver::Setting;
 use crate::connections::scripts::Scripts;
 use crate::execution::audience::Audience;
-use crate::execution::pubsub::Setting;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Announcement {

@@ -19,6 +19,7 @@ use haystack_wire::message::rows::Type;
 use haystack_wire::time::earliest;
 
 use super::BlockedClients;
+use super::returns::Popped;
 use crate::connections::clients::{Client, Outcome, Pledge, User};
 use crate::connections::failover::Failover;
 use crate::connections::memory::Memory;
@@ -28,9 +29,8 @@ use crate::connections::session::Session;
 use crate::connections::work::{Form, Work};
 use crate::execution::backend::{Backend, Failure, Owner, UncertainWrite};
 use crate::execution::executor::Executor;
-use crate::execution::returns::Popped;
+use crate::execution::executor::waiters::{LINGER_TIME, Place, Waiters};
 use crate::execution::unit::{Kind, Method, Step, Unit};
-use crate::execution::waiters::{LINGER_TIME, Place, Waiters};
 use crate::execution::{report, task};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

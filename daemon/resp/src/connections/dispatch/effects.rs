@@ -13,12 +13,12 @@ use crate::connections::alarms::Alarm;
 use crate::connections::clients::{Action, Clients, Effects, Outcome, POLL_PERIOD, unconfirmed_by_daemon};
 use crate::connections::connection::{Awaited, Connection, Unconfirmed};
 use crate::connections::pool::Pool;
+use crate::connections::pubsub::receiver::Setting;
 use crate::connections::shared::Shared;
 use crate::connections::statistics::Stats;
 use crate::connections::tracking::Notice;
 use crate::connections::work::{ADMITTED, Form, Work};
 use crate::execution::backend::{Backend, Owner};
-use crate::execution::pubsub::Setting;
 use crate::execution::unit::Step;
 
 /// A command waits for its remaining time divided by this, since its transaction must still commit.

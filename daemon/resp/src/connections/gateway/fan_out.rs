@@ -3,7 +3,7 @@
 use haystack_wire::Instant;
 
 use super::Gateway;
-use crate::execution::pubsub::Push;
+use crate::connections::pubsub::receiver::Push;
 
 /// The work of delivery in one loop iteration: about 1,000 short messages, or 1 MiB.
 const DELIVERY_BUDGET: usize = 1 << 20;

@@ -16,7 +16,7 @@
 //! A unit's messages are posted with its commit. The executor's report names their channels, and is followed by the
 //! commit's log position, so the origin can order the messages with its own subscriptions. The origin counts the
 //! receivers of a `PUBLISH` itself. A script needs that count while it runs, and gets it from the roster
-//! (`pubsub/roster.rs`). It therefore runs at its origin while that has unannounced subscriptions, or while the executor
+//! (`connections/pubsub/roster.rs`). It therefore runs at its origin while that has unannounced subscriptions, or while the executor
 //! has not read the roster.
 
 use bytes::Bytes;

@@ -41,7 +41,7 @@ fn map() -> PartitionMap {
 }
 
 /// Runs a task to its end. `map` gets the number of requests so far.
-pub(in crate::execution) fn drive<T>(
+pub(crate) fn drive<T>(
     mut task: Task<T>,
     map: impl Fn(usize) -> PartitionMap,
     mut answer: impl FnMut(Request) -> Outcome,
@@ -161,7 +161,7 @@ fn scan_that_alternates_between_daemons_returns_each_key_once_without_long_searc
 }
 
 /// A map with this many partitions of equal size.
-pub(in crate::execution) fn split_map(count: u16) -> PartitionMap {
+pub(crate) fn split_map(count: u16) -> PartitionMap {
     let part = |at: u16| Partition {
         group: GroupId((at + 1).into()),
         first: Slot(SLOTS / count * at),

@@ -15,11 +15,6 @@
 //! The first `SUBSCRIBE` waits for the mailbox of its own database, but only briefly for the others. If one of those
 //! answers later, a publisher may have reached it first, so the gateway disconnects its subscribers.
 
-mod follower;
-mod roster;
-mod setting;
-mod subscriptions;
-
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -29,14 +24,14 @@ use haystack_wire::database::Database;
 use haystack_wire::message::data::Feed;
 use haystack_wire::time::earliest;
 
-use super::audience::Audience;
-use super::backend::{Backend, ConnectionId, Outcome, PubSubRequest};
-use super::reservations::Reservations;
-use follower::{Follower, Gap};
-use roster::Roster;
-pub(crate) use setting::Setting;
-pub(crate) use subscriptions::{Horizon, Push};
-use subscriptions::{PostId, Subscriptions};
+use super::follower::{Follower, Gap};
+use super::roster::Roster;
+pub(crate) use super::setting::Setting;
+pub(crate) use super::subscriptions::{Horizon, Push};
+use super::subscriptions::{PostId, Subscriptions};
+use crate::execution::audience::Audience;
+use crate::execution::backend::{Backend, ConnectionId, Outcome, PubSubRequest};
+use crate::execution::reservations::Reservations;
 
 /// A gateway keeps following a feed for this long after it was last needed.
 const LINGER_TIME: Duration = Duration::from_secs(300);
@@ -86,7 +81,7 @@ pub(crate) struct PubSub {
     held: VecDeque<(ConnectionId, u64, Instant)>,
     /// The subscriptions of closed connections that remain to be removed.
     departed: VecDeque<(ConnectionId, BTreeSet<Topic>)>,
-    /// Whether this gateway counts in [`Local::unannounced`](super::audience::Local::unannounced).
+    /// Whether this gateway counts in [`Local::unannounced`](crate::execution::audience::Local::unannounced).
     is_unannounced: bool,
     /// Whether the current subscribers may miss a message, and must be disconnected.
     pub(crate) has_gap: bool,

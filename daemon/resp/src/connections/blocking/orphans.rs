@@ -16,9 +16,9 @@ use haystack_wire::Instant;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::message::data::Listed;
 
-use super::backend::{Backend, Owner, Reader};
 use super::returns::Returns;
-use super::task::{Call, Io, Outcome, Task};
+use crate::execution::backend::{Backend, Owner, Reader};
+use crate::execution::task::{Call, Io, Outcome, Task};
 
 /// The pause between two sweeps, and the timeout of their requests.
 const SWEEP_PERIOD: Duration = Duration::from_secs(2);

@@ -20,10 +20,10 @@ use haystack_commands::limits::BULK_READ_ROWS_MAX;
 use haystack_commands::protocol::Reply;
 use haystack_wire::Instant;
 
-use super::backend::{Backend, ConnectionId, Failure, Outcome, Owner, UncertainWrite};
-use super::executor::Executor;
-use super::threads::Thread;
-use super::unit::{Done, Step, Unit};
+use crate::execution::backend::{Backend, ConnectionId, Failure, Outcome, Owner, UncertainWrite};
+use crate::execution::executor::Executor;
+use crate::execution::threads::Thread;
+use crate::execution::unit::{Done, Step, Unit};
 
 /// The units of this module use these IDs, which no connection reaches.
 const OWNERS: Range<u64> = 1 << 62..1 << 63;

@@ -33,9 +33,9 @@ use haystack_wire::message::data::{AwaitedKey, Query, Response, WAIT_KEYS_MAX};
 use haystack_wire::message::rows::Type;
 use haystack_wire::time::earliest;
 
-use super::backend::{Backend, ConnectionId, Failure, Outcome, Owner};
-use super::threads::AwaitedKeys;
 use crate::cache::Cache;
+use crate::execution::backend::{Backend, ConnectionId, Failure, Outcome, Owner};
+use crate::execution::threads::AwaitedKeys;
 use crate::id_map::IdMap;
 
 /// How long a leader holds a query. A silent leader is noticed after this time.
