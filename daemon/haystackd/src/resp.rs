@@ -348,7 +348,7 @@ impl RedisPort {
         if node.is_informed() {
             self.informed_in = node.cluster();
         }
-        let (confirmation, pledge) = Confirmation::pair();
+        let (confirmation, ack) = Confirmation::pair();
         self.configured = Some(confirmation);
         self.threads.broadcast(&Order::Configure {
             keys: node.keys().clone(),
@@ -356,7 +356,7 @@ impl RedisPort {
             tls: self.config.tls.as_ref().map(|tls| Arc::clone(&tls.config)),
             memory_limit: node.memory_limit(),
             is_informed: self.informed_in.is_some() && self.informed_in == node.cluster(),
-            pledge,
+            ack,
         });
     }
 

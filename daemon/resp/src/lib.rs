@@ -42,7 +42,7 @@ pub use haystack_commands::protocol::{
 pub use haystack_commands::table::command_names;
 pub use haystack_commands::{limits, script};
 
-pub use connections::clients::{Confirmation, Interrupt, Pledge, User, Users};
+pub use connections::clients::{Acknowledgement, Confirmation, Interrupt, User, Users};
 pub use connections::cluster::Peer;
 pub use connections::config::{Bottleneck, Config, ConnectionLimit, Port};
 pub use connections::failover::{Daemons, Endpoint, is_primary_name};

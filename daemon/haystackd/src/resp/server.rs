@@ -340,14 +340,14 @@ impl Server {
 
     fn handle_order(&mut self, now: Instant, order: Order, mailbox: &Mailbox) {
         match order {
-            Order::Configure { keys, users, tls, memory_limit, is_informed, pledge } => {
+            Order::Configure { keys, users, tls, memory_limit, is_informed, ack } => {
                 // Ignore an error: the node refuses the same keys, and logs the reason.
                 let _ = self.gateway.client().set_keys(now, keys);
                 users.into_iter().for_each(|users| self.gateway.set_users(users));
                 self.tls = tls;
                 self.gateway.set_memory_limit(memory_limit);
                 self.is_informed = is_informed;
-                drop(pledge);
+                drop(ack);
                 mailbox.wake_node();
             }
             Order::Peers(peers) => {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, mpsc};
 
 use haystack_core::node::{Asker, Inspection};
-use haystack_resp::{Handover, Interrupt, Obstacles, Pledge, Pool, Port, Users};
+use haystack_resp::{Acknowledgement, Handover, Interrupt, Obstacles, Pool, Port, Users};
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::level::Level;
@@ -36,7 +36,7 @@ pub(super) enum Order {
         memory_limit: u64,
         /// Whether the node has fetched the newest users that it can reach.
         is_informed: bool,
-        pledge: Pledge,
+        ack: Acknowledgement,
     },
     Peers(Peers),
     Obstacles(Obstacles),

@@ -25,7 +25,7 @@ use haystack_wire::message::inspection::{RedisCommand, Share};
 
 use self::backlog::Backlog;
 pub(super) use self::confirmation::Outcome;
-pub use self::confirmation::{Confirmation, Pledge};
+pub use self::confirmation::{Acknowledgement, Confirmation};
 pub(super) use self::effects::{Effects, POLL_PERIOD, unconfirmed_by_daemon};
 pub(super) use self::interrupts::Action;
 use self::interrupts::Inbox;
@@ -187,7 +187,7 @@ pub(super) struct Clients {
     id_base: u64,
     pub(super) interrupts: VecDeque<Interrupt>,
     /// The requests that this iteration has applied. They are confirmed at its end, when the statistics show them too.
-    pub(super) kept_pledges: Vec<Pledge>,
+    pub(super) kept_acks: Vec<Acknowledgement>,
 }
 
 impl Clients {
@@ -233,11 +233,11 @@ impl Clients {
         effects.count + usize::from(effects.kills_caller)
     }
 
-    pub(super) fn confirm_kill(&mut self, id: ConnectionId, pledge: Pledge) {
+    pub(super) fn confirm_kill(&mut self, id: ConnectionId, ack: Acknowledgement) {
         // Until now, a repeated `CLIENT KILL` had to find the connection, in order to wait for it too.
         self.registry.write().remove(&id);
-        pledge.report(Outcome::Applied);
-        self.kept_pledges.push(pledge);
+        ack.report(Outcome::Applied);
+        self.kept_acks.push(ack);
     }
 
     /// The answer to `Control::CountLogins`.

@@ -12,7 +12,7 @@ use haystack_wire::Instant;
 
 pub(super) use self::awaited::{Awaited, Unconfirmed, Walking};
 use super::blocking::Deliveries;
-use super::clients::{Client, Pledge};
+use super::clients::{Acknowledgement, Client};
 use super::cluster::Knowledge;
 use super::config::Port;
 use super::failover::Listener;
@@ -57,7 +57,7 @@ pub(super) struct Connection {
     pub(super) knowledge: Knowledge,
     pub(super) life: Life,
     /// The `CLIENT KILL` that waits for the running command to end.
-    pub(super) killed: Option<Pledge>,
+    pub(super) killed: Option<Acknowledgement>,
     pub(super) input: Input,
     pub(super) intake: Option<Box<Intake>>,
     pub(super) run: Run,

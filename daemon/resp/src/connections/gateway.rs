@@ -496,7 +496,7 @@ impl Gateway {
             || executor.has_work()
             || backend.has_results()
             || !self.shared.departures.is_empty()
-            || !self.shared.clients.kept_pledges.is_empty();
+            || !self.shared.clients.kept_acks.is_empty();
         earliest([
             has_work.then_some(now),
             backend.client.poll_wakeup(now),
@@ -592,7 +592,7 @@ impl Gateway {
         self.shared.resends.progress.end_iteration(now);
         // Once a client has its reply, `INFO` on any gateway must count the command.
         self.exchange_stats();
-        self.shared.clients.kept_pledges.clear();
+        self.shared.clients.kept_acks.clear();
     }
 
     /// Delivers the results of requests and units to their owners.

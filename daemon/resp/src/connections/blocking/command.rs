@@ -20,7 +20,7 @@ use haystack_wire::time::earliest;
 
 use super::BlockedClients;
 use super::returns::Popped;
-use crate::connections::clients::{Client, Outcome, Pledge, User};
+use crate::connections::clients::{Acknowledgement, Client, Outcome, User};
 use crate::connections::failover::Failover;
 use crate::connections::memory::Memory;
 use crate::connections::pipeline::{Arrival, Life};
@@ -101,7 +101,7 @@ pub(crate) struct Blocked {
     /// The reply that ends the command, unless a running attempt serves it.
     interruption: Option<Reply>,
     /// The `CLIENT UNBLOCK` that waits for the command to end.
-    unblocked: Option<Pledge>,
+    unblocked: Option<Acknowledgement>,
     progress: Locked<Progress>,
     /// With redelivery, the number of the latest attempt's first claim.
     first_claim: Option<u64>,
@@ -196,8 +196,8 @@ impl Blocked {
             return Next::Wait;
         }
         let uncertain = self.uncertain.take();
-        if let Some(pledge) = &self.unblocked {
-            pledge.report(if uncertain.is_some() { Outcome::Uncertain } else { Outcome::Applied });
+        if let Some(ack) = &self.unblocked {
+            ack.report(if uncertain.is_some() { Outcome::Uncertain } else { Outcome::Applied });
         }
         Next::End(match self.interruption.take() {
             _ if uncertain.is_some() => End::Failed(Failure::Uncertain(uncertain)),
@@ -212,9 +212,9 @@ impl Blocked {
     }
 
     /// Ends the command with this reply, unless a running attempt has already taken an element.
-    pub(crate) fn unblock(&mut self, reply: Reply, pledge: Pledge) {
+    pub(crate) fn unblock(&mut self, reply: Reply, ack: Acknowledgement) {
         self.interruption = Some(reply);
-        self.unblocked = Some(pledge);
+        self.unblocked = Some(ack);
     }
 
     pub(crate) const fn pops(&self) -> bool {
@@ -465,7 +465,7 @@ impl BlockedClients {
     pub(crate) fn end(
         &mut self,
         waiters: &mut Waiters,
-        kept: &mut Vec<Pledge>,
+        kept: &mut Vec<Acknowledgement>,
         blocked: &mut Blocked,
     ) -> bool {
         self.set_timer(blocked, None);

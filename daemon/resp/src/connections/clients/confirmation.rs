@@ -1,7 +1,7 @@
 //! Tells one thread when others have applied its request (docs/internals/redis.md#confirmations).
 //!
-//! The request carries a [`Pledge`], and its sender keeps the [`Confirmation`]. Dropping the pledge confirms the request,
-//! so a connection or thread that ends cannot leave the sender waiting.
+//! The request carries an [`Acknowledgement`], and its sender keeps the [`Confirmation`]. Dropping the acknowledgement
+//! confirms the request, so a connection or thread that ends cannot leave the sender waiting.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
@@ -30,7 +30,7 @@ pub struct Confirmation(Arc<State>);
 
 /// The recipient's side of a request. Each recipient drops its clone once the request is in effect.
 #[derive(Clone, Debug)]
-pub struct Pledge(Arc<Guard>);
+pub struct Acknowledgement(Arc<Guard>);
 
 #[derive(Debug)]
 struct Guard(Arc<State>);
@@ -43,9 +43,9 @@ impl Drop for Guard {
 
 impl Confirmation {
     /// Both sides of a new request.
-    pub fn pair() -> (Self, Pledge) {
+    pub fn pair() -> (Self, Acknowledgement) {
         let state = Arc::default();
-        (Self(Arc::clone(&state)), Pledge(Arc::new(Guard(state))))
+        (Self(Arc::clone(&state)), Acknowledgement(Arc::new(Guard(state))))
     }
 
     /// Whether all recipients have handled the request.
@@ -58,7 +58,7 @@ impl Confirmation {
     }
 }
 
-impl Pledge {
+impl Acknowledgement {
     /// Sets the outcome, unless there is one already.
     pub(crate) fn report(&self, outcome: Outcome) {
         self.0.0.outcome.get_or_init(|| outcome);

@@ -44,11 +44,11 @@ impl Effects {
         if self.joins(inbox.kill.as_ref()) {
             return None;
         }
-        let (confirmation, pledge) = Confirmation::pair();
+        let (confirmation, ack) = Confirmation::pair();
         inbox.kill = Some(confirmation.clone());
         self.awaited.push(confirmation);
         self.count += 1;
-        inbox.push(Action::Kill(pledge))
+        inbox.push(Action::Kill(ack))
     }
 
     pub(crate) fn unblock(&mut self, client: &Client, reply: Reply) -> Option<Interrupt> {
@@ -56,12 +56,12 @@ impl Effects {
         if self.joins(inbox.unblock.as_ref()) {
             return None;
         }
-        let (confirmation, pledge) = Confirmation::pair();
+        let (confirmation, ack) = Confirmation::pair();
         inbox.unblock = Some(confirmation.clone());
         self.unblock = Some(confirmation.clone());
         self.awaited.push(confirmation);
         self.count += 1;
-        inbox.push(Action::Unblock(reply, pledge))
+        inbox.push(Action::Unblock(reply, ack))
     }
 
     pub(crate) fn is_pending(&self) -> bool {

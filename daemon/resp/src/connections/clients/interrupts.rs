@@ -9,7 +9,7 @@ use bytes::Bytes;
 use haystack_commands::protocol::Reply;
 use haystack_memory::{Budget, Share, Use};
 
-use super::confirmation::{Confirmation, Pledge};
+use super::confirmation::{Acknowledgement, Confirmation};
 use crate::execution::backend::ConnectionId;
 use crate::execution::tracking::Invalidation;
 
@@ -26,9 +26,9 @@ pub struct Interrupt {
 
 #[derive(Debug)]
 pub(crate) enum Action {
-    Kill(Pledge),
+    Kill(Acknowledgement),
     /// Ends a blocked command with this reply.
-    Unblock(Reply, Pledge),
+    Unblock(Reply, Acknowledgement),
     /// Passes on an invalidation, if the connection still has this user.
     Invalidate(Invalidation, String, Share),
     /// Lines for a monitor, or `None` if further ones were dropped.

@@ -26,7 +26,7 @@ impl Connection {
             return self.awaited = Some(Awaited::Blocked(blocked));
         };
         let has_left = blocked.has_left(&self.session, &self.life, &self.arrival);
-        if blocking.end(&mut executor.waiters, &mut clients.kept_pledges, &mut blocked) {
+        if blocking.end(&mut executor.waiters, &mut clients.kept_acks, &mut blocked) {
             // As in Redis, the wait does not count as the command's time.
             self.running.time_from(shared.now);
             // The time spent blocked does not count against the rest of the pipeline.

@@ -78,15 +78,15 @@ impl Connection {
                     self.push_notice(stats, Notice::Redirected(invalidation));
                 }
             }
-            Action::Unblock(reply, pledge) => {
+            Action::Unblock(reply, ack) => {
                 if let Some(Awaited::Blocked(blocked)) = &mut self.awaited {
-                    blocked.unblock(reply, pledge);
+                    blocked.unblock(reply, ack);
                 }
             }
             Action::Show(shown) => self.push_lines(stats, shown.as_deref().map(|(frames, _)| frames)),
-            Action::Kill(pledge) => {
+            Action::Kill(ack) => {
                 self.kill();
-                self.killed = Some(pledge);
+                self.killed = Some(ack);
             }
         }
     }
@@ -119,8 +119,8 @@ impl Connection {
             }
             _ => true,
         };
-        if let Some(pledge) = self.killed.take_if(is_harmless) {
-            clients.confirm_kill(self.id, pledge);
+        if let Some(ack) = self.killed.take_if(is_harmless) {
+            clients.confirm_kill(self.id, ack);
         }
     }
 
