@@ -20,7 +20,7 @@ import redis
 BINARIES = Path(os.environ.get("HAYSTACK_BINARIES") or Path(os.environ["HAYSTACK_TARGET"], "release"))
 HAYSTACKD, HAYSTACKCTL = BINARIES / "haystackd", BINARIES / "haystackctl"
 HOST = "127.0.0.1"
-PATIENCE = 60
+TIMEOUT = 60
 BLOCK = 16
 # The interval for polling a condition that starts a process.
 SLOW_POLL = 0.1
@@ -28,7 +28,7 @@ SLOW_POLL = 0.1
 
 def run(*command, status=0, **options):
     """The standard output of a command, or its standard error if it is expected to fail."""
-    done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=PATIENCE, **options)
+    done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=TIMEOUT, **options)
     assert done.returncode == status, done.stdout + done.stderr
     return (done.stderr if status else done.stdout).strip()
 
@@ -53,11 +53,11 @@ def in_own_network(function, directory):
     unshare = ["unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"]
     code = f"import {function.__module__} as module; module.{function.__name__}({str(directory)!r})"
     options = {"cwd": Path(__file__).parent, "env": {**os.environ, "PATH": os.environ["PATH"] + ":/usr/sbin"}}
-    subprocess.run([*unshare, sys.executable, "-c", code], check=True, timeout=4 * PATIENCE, **options)
+    subprocess.run([*unshare, sys.executable, "-c", code], check=True, timeout=4 * TIMEOUT, **options)
 
 
 def until(condition, interval=0.01):
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not condition():
         assert time.monotonic() < deadline, "timed out"
         time.sleep(interval)
@@ -129,7 +129,7 @@ class Cluster:
         try:
             for node in range(len(self.founders)):
                 self.start(node)
-            run(*self.ctl, "--timeout", PATIENCE, "wait", "--ready")
+            run(*self.ctl, "--timeout", TIMEOUT, "wait", "--ready")
             # A daemon refuses Redis connections until it has learned that the cluster is ready.
             if not self.settings.keys() & {"metrics", "resp"}:
                 nodes = range(len(self.founders))
@@ -170,7 +170,7 @@ class Cluster:
         """Starts a daemon again, and waits until all partitions are fully replicated."""
         self.start(node)
         until(lambda: "ready: every partition" in self.logs[node].read_text())
-        run(*self.ctl, "--timeout", PATIENCE, "rolling-check", "--wait")
+        run(*self.ctl, "--timeout", TIMEOUT, "rolling-check", "--wait")
 
     @contextmanager
     def paused(self, *nodes):
@@ -183,7 +183,7 @@ class Cluster:
         finally:
             for node in nodes:
                 self.processes[node].send_signal(signal.SIGCONT)
-        run(*self.ctl, "--timeout", PATIENCE, "wait", "--ready")
+        run(*self.ctl, "--timeout", TIMEOUT, "wait", "--ready")
         until(lambda: all(map(self.accepts_clients, range(len(self.ports)))))
 
     def accepts_clients(self, node):
@@ -200,7 +200,7 @@ class Cluster:
 
     def probe(self, path, node):
         """The status that HAProxy's default check gets."""
-        with closing(http.client.HTTPConnection(HOST, self.metrics_ports[node], PATIENCE)) as connection:
+        with closing(http.client.HTTPConnection(HOST, self.metrics_ports[node], TIMEOUT)) as connection:
             connection.request("OPTIONS", path)
             return connection.getresponse().status
 
@@ -216,7 +216,7 @@ class Cluster:
     def get(self, path, node=0):
         """A response of a daemon's HTTP port."""
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with direct.open(f"http://{HOST}:{self.metrics_ports[node]}{path}", timeout=PATIENCE) as page:
+        with direct.open(f"http://{HOST}:{self.metrics_ports[node]}{path}", timeout=TIMEOUT) as page:
             return page.read().decode()
 
     def metric(self, name):

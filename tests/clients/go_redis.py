@@ -3,7 +3,7 @@
 import socket
 import time
 
-from daemons import HOST, PATIENCE
+from daemons import HOST, TIMEOUT
 
 NAME = "go-redis(,go1.24)"
 READ_TIMEOUT = 3
@@ -31,7 +31,7 @@ class Connection:
     """A connection that returns errors as values, and never resends. A push of RESP3 becomes a tuple."""
 
     def __init__(self, port, library=None):
-        self.socket = socket.create_connection((HOST, port), PATIENCE)
+        self.socket = socket.create_connection((HOST, port), TIMEOUT)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = self.socket.makefile("rb")
         if library:
@@ -63,7 +63,7 @@ class Connection:
             case _, text:
                 return text
 
-    def ask(self, commands, timeout=PATIENCE):
+    def ask(self, commands, timeout=TIMEOUT):
         """Sends a pipeline, and then reads all its replies within one timeout."""
         self.socket.settimeout(timeout)
         self.socket.sendall(encode(commands))

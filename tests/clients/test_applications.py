@@ -17,7 +17,7 @@ from django.conf import settings
 from django_redis.cache import RedisCache
 
 from apps import taskiq_tasks
-from daemons import HOST, PATIENCE, Cluster, background, run, until
+from daemons import HOST, TIMEOUT, Cluster, background, run, until
 
 APPS = Path(__file__).parent / "apps"
 
@@ -58,7 +58,7 @@ def test_rq(urls):
         [registered] = rq.Worker.all(connection)
         rq.command.send_shutdown_command(connection, registered.name)
         # If RQ's subscriber thread sees the reply to UNSUBSCRIBE before it is told to stop, it sleeps for 60 s.
-        assert worker.wait(60 + PATIENCE) == 0
+        assert worker.wait(60 + TIMEOUT) == 0
     jobs = unserved.enqueue_many([rq.Queue.prepare_data(operator.neg, [n]) for n in range(200)])
     assert unserved.job_ids == [job.id for job in jobs]
     assert unserved.empty() == 200
@@ -89,7 +89,7 @@ def test_taskiq(urls):
     group, env = (broker.queue_name, broker.consumer_group_name), {**os.environ, "REDIS_URL": urls[1]}
 
     async def results(*tasks):
-        return [(await task.wait_result(timeout=PATIENCE)).raise_for_error().return_value for task in tasks]
+        return [(await task.wait_result(timeout=TIMEOUT)).raise_for_error().return_value for task in tasks]
 
     async def check():
         await broker.startup()
@@ -161,7 +161,7 @@ def test_a_django_cache_overflows_beside_an_rq_queue_that_loses_nothing(tmp_path
         settings.configure()
     with Cluster(tmp_path, memory_limit="16MiB") as cluster:
         urls = [f"redis://{HOST}:{port}" for port in cluster.ports]
-        run(*cluster.ctl, "--timeout", PATIENCE, "cache", "add", "--db", 1)
+        run(*cluster.ctl, "--timeout", TIMEOUT, "cache", "add", "--db", 1)
         cache, connection = RedisCache(f"{urls[0]}/1", {}), redis.from_url(urls[1])
         queue = rq.Queue(connection=connection)
         jobs = []

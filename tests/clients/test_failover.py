@@ -10,8 +10,8 @@ import redis
 from daemons import (
     HAYSTACKD,
     HOST,
-    PATIENCE,
     SLOW_POLL,
+    TIMEOUT,
     Cluster,
     await_primaries,
     certificate,
@@ -121,11 +121,11 @@ def test_sentinels_agree_on_a_primary_and_announce_its_successor(tmp_path, stop)
         exact, pattern = (redis.Redis(HOST, port, protocol=2 + at).pubsub() for at, port in enumerate(ports))
         exact.subscribe("+switch-master")
         pattern.psubscribe("*-master")
-        assert all(listener.get_message(timeout=PATIENCE)["data"] == 1 for listener in (exact, pattern))
+        assert all(listener.get_message(timeout=TIMEOUT)["data"] == 1 for listener in (exact, pattern))
 
         cluster.processes[old].send_signal(stop)
         cluster.processes[old].wait()
-        events = [[it.get_message(timeout=PATIENCE)["data"].decode() for _ in range(2)] for it in (exact, pattern)]
+        events = [[it.get_message(timeout=TIMEOUT)["data"].decode() for _ in range(2)] for it in (exact, pattern)]
         new = primary(cluster, others[0])
         change = f"{HOST} {cluster.ports[old]} {HOST} {cluster.ports[new]}"
         assert events == [[f"mymaster {change}", f"any-name {change}"]] * 2

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
-from daemons import HAYSTACKD, HOST, PATIENCE, SLOW_POLL, Cluster, certificate, run, until
+from daemons import HAYSTACKD, HOST, SLOW_POLL, TIMEOUT, Cluster, certificate, run, until
 from test_failover import primary
 from test_sentinel import agreed_primary
 
@@ -25,7 +25,7 @@ def concerns(cluster):
 
 def failover(port, *credentials):
     # On a busy host, the slow hash of a password can outlast the default timeout.
-    with redis.Redis(HOST, port, single_connection_client=True, retry=None, socket_timeout=PATIENCE) as client:
+    with redis.Redis(HOST, port, single_connection_client=True, retry=None, socket_timeout=TIMEOUT) as client:
         if credentials:
             client.execute_command("AUTH", *credentials)
         return client.execute_command("SENTINEL", "FAILOVER", "mymaster")

@@ -8,7 +8,7 @@ import urllib.request
 import pytest
 import redis
 
-from daemons import HOST, PATIENCE, reserve_ports, run, until
+from daemons import HOST, TIMEOUT, reserve_ports, run, until
 
 # The metrics that the exporter's dashboard plots.
 POSITIVE = """
@@ -44,7 +44,7 @@ def test_exporter_has_the_metrics_of_its_dashboard(port):
     direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
     def scrape():
-        with direct.open(f"http://{HOST}:{web}/metrics", timeout=PATIENCE) as page:
+        with direct.open(f"http://{HOST}:{web}/metrics", timeout=TIMEOUT) as page:
             return page.read().decode()
 
     with subprocess.Popen(["prometheus-redis-exporter", *flags], stderr=subprocess.PIPE, text=True) as exporter:

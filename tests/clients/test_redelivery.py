@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from daemons import HOST, PATIENCE, SLOW_POLL, Cluster, certificate, in_own_network, run, until
+from daemons import HOST, SLOW_POLL, TIMEOUT, Cluster, certificate, in_own_network, run, until
 
 VANISHING = "127.0.0.9"
 # This job fills the receive window of a worker that does not read.
@@ -28,7 +28,7 @@ def test_vanished_workers_lose_their_jobs_and_slow_ones_keep_them(tmp_path):
 
 
 def start_worker(port, host, queue):
-    worker = socket.create_connection((HOST, port), PATIENCE, source_address=(host, 0))
+    worker = socket.create_connection((HOST, port), TIMEOUT, source_address=(host, 0))
     worker.sendall(f"BLPOP {queue} 0\r\n".encode())
     return worker
 

@@ -10,7 +10,7 @@ import pytest
 import redis
 from redis.exceptions import NoPermissionError
 
-from daemons import HAYSTACKCTL, HAYSTACKD, HOST, PATIENCE, Cluster, certificate, run, until, write_config
+from daemons import HAYSTACKCTL, HAYSTACKD, HOST, TIMEOUT, Cluster, certificate, run, until, write_config
 
 
 @pytest.fixture
@@ -124,7 +124,7 @@ def test_tls(tmp_path, algorithm):
             assert client.pipeline(transaction=False).set("a", value).get("a").get("a").execute()[1:] == [value] * 2
         assert redis.RedisCluster(HOST, cluster.cluster_ports[0], ssl=True, ssl_ca_certs=trusted).set("a", "b")
 
-        with socket.create_connection((HOST, port), PATIENCE) as plain:
+        with socket.create_connection((HOST, port), TIMEOUT) as plain:
             plain.sendall(b"SET a plaintext\r\n")
             assert b"+OK" not in plain.makefile("rb").read()
         assert run("redis-cli", "-h", HOST, "-p", port, "--tls", "--cacert", trusted, "get", "a") == "b"

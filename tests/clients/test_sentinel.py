@@ -5,7 +5,7 @@ from pathlib import Path
 
 import redis
 
-from daemons import HOST, PATIENCE, Cluster, await_primaries, background, in_own_network, run, until
+from daemons import HOST, TIMEOUT, Cluster, await_primaries, background, in_own_network, run, until
 from go_redis import Connection, code
 from queue_faults.systems import dropping
 from test_failover import primary
@@ -109,7 +109,7 @@ def cut_in_each_direction(directory):
             with dropping(cluster.peer_packets(old)[direction]):
                 until(lambda it=(sentinel, member): has_withdrawn(*it))
                 await_replacement(cluster, old)
-            run(*cluster.ctl, "--timeout", PATIENCE, "wait", "--ready")
+            run(*cluster.ctl, "--timeout", TIMEOUT, "wait", "--ready")
 
 
 def has_withdrawn(sentinel, member):

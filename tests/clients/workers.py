@@ -13,7 +13,7 @@ from pathlib import Path
 
 import redis
 
-from daemons import HOST, PATIENCE
+from daemons import HOST, TIMEOUT
 from go_redis import GoRedis, ReplyError, code
 
 
@@ -24,7 +24,7 @@ def child(program, mode, port):
 
         def call(operation, key="*"):
             print(operation, key, file=process.stdin, flush=True)
-            assert select.select([process.stdout], [], [], PATIENCE)[0], f"{command} hangs in {operation}"
+            assert select.select([process.stdout], [], [], TIMEOUT)[0], f"{command} hangs in {operation}"
             outcome = json.loads(process.stdout.readline())
             if "error" in outcome:
                 raise ReplyError(outcome["error"])

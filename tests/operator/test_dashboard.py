@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import redis
 
-from daemons import HOST, PATIENCE, SLOW_POLL, Cluster, background, reserve_ports, run, until
+from daemons import HOST, SLOW_POLL, TIMEOUT, Cluster, background, reserve_ports, run, until
 
 MONITORING = Path(__file__).parents[2] / "tools/chart/files"
 DASHBOARD = json.loads((MONITORING / "dashboard.json").read_text())
@@ -42,7 +42,7 @@ class Prometheus:
 
     def get(self, route: str, **parameters: str) -> Any:
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with direct.open(f"{self.url}/{route}?{urllib.parse.urlencode(parameters)}", timeout=PATIENCE) as response:
+        with direct.open(f"{self.url}/{route}?{urllib.parse.urlencode(parameters)}", timeout=TIMEOUT) as response:
             return json.load(response)["data"]
 
     def query(self, target: dict[str, Any], job: str, instance: str = ".*") -> list[tuple[dict[str, str], float]]:

@@ -7,12 +7,12 @@ import subprocess
 import pytest
 import redis
 
-from daemons import HOST, PATIENCE, SLOW_POLL, Cluster, run, until
+from daemons import HOST, SLOW_POLL, TIMEOUT, Cluster, run, until
 
 
 def ctl(cluster, *words):
     """Runs a command without checking its exit status, which for `status` depends on the host's load."""
-    return subprocess.run([*cluster.ctl, "--timeout", str(PATIENCE), *words], capture_output=True, text=True)
+    return subprocess.run([*cluster.ctl, "--timeout", str(TIMEOUT), *words], capture_output=True, text=True)
 
 
 @pytest.fixture(scope="module")

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
-from daemons import HAYSTACKCTL, HOST, PATIENCE, Cluster, run, until
+from daemons import HAYSTACKCTL, HOST, TIMEOUT, Cluster, run, until
 
 MARKUP = "<img src=x onerror=alert(1)></h3><b>&amp;\"'"
 SCREENSHOTS = Path(os.environ["HAYSTACK_TARGET"], "screenshots")
-expect.set_options(timeout=PATIENCE * 1000)
+expect.set_options(timeout=TIMEOUT * 1000)
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from signal import SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, 
 import pytest
 import redis
 
-from daemons import HAYSTACKCTL, HAYSTACKD, HOST, PATIENCE, Cluster, reserve_ports, run, until
+from daemons import HAYSTACKCTL, HAYSTACKD, HOST, TIMEOUT, Cluster, reserve_ports, run, until
 
 TERMINATING = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2]
 INIT = ["unshare", "--pid", "--fork", "--mount-proc"]
@@ -71,7 +71,7 @@ def start(*command):
     """Runs a command in its own session, with default dispositions whatever this process has inherited."""
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with Job(["env", "--default-signal", *map(str, command)], text=True, start_new_session=True, **pipes) as job:
-        watchdog = threading.Timer(PATIENCE, job.destroy)
+        watchdog = threading.Timer(TIMEOUT, job.destroy)
         watchdog.start()
         try:
             yield job
@@ -96,7 +96,7 @@ def test_a_signal_ends_a_waiting_lock_as_pid_1(cluster, number):
 def test_sigterm_ends_a_command_that_waits_for_the_cluster_as_pid_1(command):
     with socket.socket(type=socket.SOCK_DGRAM) as silent:
         silent.bind((HOST, 0))
-        silent.settimeout(PATIENCE)
+        silent.settimeout(TIMEOUT)
         address = f"{HOST}:{silent.getsockname()[1]}"
         with start(*INIT, HAYSTACKCTL, "--connect", address, "--timeout", "1h", *command.split()) as job:
             silent.recv(1)

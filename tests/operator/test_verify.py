@@ -6,7 +6,7 @@ import subprocess
 from collections import Counter
 from contextlib import contextmanager
 
-from daemons import HAYSTACKCTL, PATIENCE, Cluster, run, until
+from daemons import HAYSTACKCTL, TIMEOUT, Cluster, run, until
 
 
 @contextmanager
@@ -43,7 +43,7 @@ def verify(cluster, rate, stop=signal.SIGINT):
             await_writes()
             yield await_writes, report
             process.send_signal(stop)
-            report.update(json.loads(process.communicate(timeout=2 * PATIENCE)[0]), history=records)
+            report.update(json.loads(process.communicate(timeout=2 * TIMEOUT)[0]), history=records)
             read()
         finally:
             process.kill()
@@ -72,7 +72,7 @@ def test_it_passes_through_kills_and_a_cut_and_leaves_only_the_users_keys(tmp_pa
                     await_writes()
                 for node in victims:
                     cluster.start(node)
-                run(*cluster.ctl, "--timeout", PATIENCE, "rolling-check", "--wait")
+                run(*cluster.ctl, "--timeout", TIMEOUT, "rolling-check", "--wait")
                 await_writes()
             depose(cluster, cut, await_writes)
         assert report["linearizable"] and report["interrupted"] and report["keys_left"] == 0

@@ -112,10 +112,10 @@ pub use stats::Stats;
 
 /// The number of rounds without a happy replica before a takeover. Also the number of unhappy rounds before a leader
 /// steps down.
-const PATIENCE: u8 = 2;
+const TIMEOUT_ROUNDS: u8 = 2;
 /// The number of rounds that a replica waits if another should go first: one with a higher priority at bootstrap, or one
 /// with a faster disk.
-const DEFERRING_PATIENCE: u8 = 4;
+const DEFERRING_ROUNDS: u8 = 4;
 /// Round trips per period: enough for a request and two retransmissions.
 const ROUND_TRIPS: u32 = 4;
 /// Steps per period. Retransmissions are one step apart, and a period is lengthened in whole steps.
@@ -508,7 +508,7 @@ impl Election {
 
     /// The longest wait from noticing a missing leader to a takeover: two periods plus the maximum jitter.
     pub fn election_timeout(&self) -> Duration {
-        self.period * u32::from(PATIENCE) + self.jitter()
+        self.period * u32::from(TIMEOUT_ROUNDS) + self.jitter()
     }
 
     /// Whether [`Self::poll_output`] has an action.

@@ -232,20 +232,20 @@ impl Coordinator {
                 .map_or((Health::Silent, Duration::ZERO), |member| (member.health, member.silence));
             // A wrong guess about a replacement costs only a copy of the data: a down node keeps its votes until each
             // group has replaced it, and is marked up again when it answers.
-            let patience = if !node.is_durable() || health == Health::Alive && silence.is_zero() {
+            let timeout = if !node.is_durable() || health == Health::Alive && silence.is_zero() {
                 hold_down
             } else if replacements(&record.info, members).next().is_some() {
                 hold_down.min(DISPLACED_HOLD_DOWN)
             } else {
                 durable_hold_down
             };
-            let state = self.state(now, node, record.state, health, (silence, patience));
+            let state = self.state(now, node, record.state, health, (silence, timeout));
             if matches!(record.state, NodeState::Up | NodeState::Suspect)
                 && (health == Health::Silent || !silence.is_zero())
             {
                 let since = self.since.get(&node).filter(|(is_silent, _)| *is_silent);
                 let lasted = since.map_or(silence, |(_, since)| silence.max(now.saturating_since(*since)));
-                self.holding_down.insert(node, patience.saturating_sub(lasted));
+                self.holding_down.insert(node, timeout.saturating_sub(lasted));
             }
             let grace = || {
                 if successors(map, &record.info, members).any(|new| new.addr == record.info.addr) {

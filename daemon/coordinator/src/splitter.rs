@@ -112,8 +112,8 @@ impl Splitter {
         if now >= self.strain_updated + STRAIN_PERIOD {
             let triggers = self.triggers(now, directory, health, loads)?;
             let relief = triggers.cuts_for_load();
-            let patience = triggers.busy().lasting;
-            self.update_strain(now, relief, patience);
+            let duration = triggers.busy().lasting;
+            self.update_strain(now, relief, duration);
         }
         let checks_balance = now >= self.next_balance_check;
         if checks_balance {
@@ -133,8 +133,8 @@ impl Splitter {
         Some(DirectoryCommand::AutoSplit(proposal, reason))
     }
 
-    /// Adopts the cuts in `relief` of the partitions that have needed relief for `patience`.
-    fn update_strain(&mut self, now: Instant, relief: SortedMap<GroupId, Vec<Slot>>, patience: Duration) {
+    /// Adopts the cuts in `relief` of the partitions that have needed relief for `duration`.
+    fn update_strain(&mut self, now: Instant, relief: SortedMap<GroupId, Vec<Slot>>, duration: Duration) {
         let elapsed = now.saturating_since(std::mem::replace(&mut self.strain_updated, now));
         if !self.cuts.is_empty() {
             // The reports describe a cluster that is about to change.
@@ -150,7 +150,7 @@ impl Splitter {
             !strain.is_zero()
         });
         for (group, cuts) in relief {
-            if *self.strain.entry(group).or_default() >= patience {
+            if *self.strain.entry(group).or_default() >= duration {
                 self.cuts.extend(cuts);
             }
         }

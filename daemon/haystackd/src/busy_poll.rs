@@ -39,7 +39,7 @@ impl BusyPoll {
     }
 
     /// How long to poll before the next sleep.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn spin_time(&self) -> Duration {
         let is_worth_it = self.waited < self.most && self.working < self.waiting;
         if is_worth_it { self.most } else { Duration::ZERO }
     }
@@ -55,7 +55,7 @@ mod tests {
     fn looks(most: Duration, waited: u64, worked: u64) -> bool {
         let mut poll = BusyPoll::new(most);
         (0..100).for_each(|_| poll.note(Duration::from_micros(waited), Duration::from_micros(worked)));
-        poll.patience() == most && !most.is_zero()
+        poll.spin_time() == most && !most.is_zero()
     }
 
     #[test]
@@ -72,10 +72,10 @@ mod tests {
         let short = Duration::from_micros(40);
         let long = Duration::from_millis(25);
         (0..10).for_each(|_| poll.note(short, Duration::from_micros(10)));
-        assert_eq!(poll.patience(), MAX);
+        assert_eq!(poll.spin_time(), MAX);
         poll.note(long, Duration::from_micros(10));
-        assert_eq!(poll.patience(), Duration::ZERO);
+        assert_eq!(poll.spin_time(), Duration::ZERO);
         poll.note(short, Duration::from_micros(10));
-        assert_eq!(poll.patience(), MAX);
+        assert_eq!(poll.spin_time(), MAX);
     }
 }

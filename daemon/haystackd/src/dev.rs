@@ -33,9 +33,9 @@ const SIGNALS: Token = Token(usize::MAX - 1);
 /// How long a ready cluster may lack a leader before that is printed; longer than an election on a busy host.
 const ELECTION_GRACE: Duration = Duration::from_secs(2);
 /// The delay before printing why the cluster is not ready. It doubles after each message.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// The longest interval between messages about why the cluster is not ready.
-const PATIENCE_LIMIT: Duration = Duration::from_secs(60);
+const REPORT_DELAY_MAX: Duration = Duration::from_secs(60);
 /// How long daemons may take to exit before they are killed.
 const END_LIMIT: Duration = Duration::from_secs(3);
 
@@ -69,7 +69,7 @@ struct Cluster {
     reported_ready: bool,
     /// When to print why the cluster is not ready.
     report_at: Option<Instant>,
-    patience: Duration,
+    report_delay: Duration,
     stop_requested: bool,
     /// The indexes of restarted daemons, kept until all replicas are restored.
     returning: BTreeSet<usize>,
@@ -97,8 +97,8 @@ impl Cluster {
             started,
             was_ready: false,
             reported_ready: false,
-            report_at: Some(started + PATIENCE),
-            patience: PATIENCE,
+            report_at: Some(started + REPORT_DELAY),
+            report_delay: REPORT_DELAY,
             stop_requested: false,
             returning: BTreeSet::new(),
             home,
@@ -294,7 +294,7 @@ impl Cluster {
             self.was_ready = true;
             self.reported_ready = true;
             self.report_at = None;
-            self.patience = PATIENCE;
+            self.report_delay = REPORT_DELAY;
         } else if self.report_at.is_none() {
             self.report_at = Some(now + ELECTION_GRACE);
         } else if self.report_at.is_some_and(|at| at <= now) {
@@ -304,8 +304,8 @@ impl Cluster {
             });
             print(format_args!("not ready: {}", waiting.collect::<Vec<_>>().join("; ")));
             self.reported_ready = false;
-            self.report_at = Some(now + self.patience);
-            self.patience = (self.patience * 2).min(PATIENCE_LIMIT);
+            self.report_at = Some(now + self.report_delay);
+            self.report_delay = (self.report_delay * 2).min(REPORT_DELAY_MAX);
         }
         Ok(())
     }

@@ -384,9 +384,9 @@ impl EventLoop {
 
     /// Sleeps until an event or the timeout. The poller rounds up to milliseconds, so it never wakes before a deadline.
     fn wait(&mut self, timeout: Duration) -> Result<(), Failure> {
-        let patience = self.parts.busy_poll.patience().min(timeout);
-        if !patience.is_zero() {
-            let until = self.now + patience;
+        let spin_time = self.parts.busy_poll.spin_time().min(timeout);
+        if !spin_time.is_zero() {
+            let until = self.now + spin_time;
             while self.parts.clock.now() < until {
                 self.poll_events(Duration::ZERO)?;
                 if !self.events.is_empty() {
@@ -397,7 +397,7 @@ impl EventLoop {
                 std::thread::yield_now();
             }
         }
-        let left = timeout - patience;
+        let left = timeout - spin_time;
         let Some(channel) = self.channel.as_ref().filter(|_| !left.is_zero()) else {
             return self.poll_events(left);
         };

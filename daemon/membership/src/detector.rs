@@ -401,9 +401,9 @@ impl Detector {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         // The loss rate towards the peer is unknown, so allow for the longest tolerated loss burst. This keeps the
         // one-way report from flapping.
-        let patience = peer.timeout.max(self.timing.heartbeat * ROW_MAX + peer.path);
-        let hears = heard_ms.is_some_and(|age| Duration::from_millis(u64::from(age)) <= patience);
-        let deaf = !hears && (peer.deaf || awake - peer.since.max(self.woken) > patience);
+        let timeout = peer.timeout.max(self.timing.heartbeat * ROW_MAX + peer.path);
+        let hears = heard_ms.is_some_and(|age| Duration::from_millis(u64::from(age)) <= timeout);
+        let deaf = !hears && (peer.deaf || awake - peer.since.max(self.woken) > timeout);
         if deaf != peer.deaf {
             peer.deaf = deaf;
             self.stats.one_ways += u64::from(deaf);

@@ -22,9 +22,9 @@ const SILENT_AFTER: Duration = Duration::from_millis(700);
 /// The grace period of a primary whose report is missing.
 const DEFAULT_GRACE: Duration = Duration::from_secs(3);
 /// How long the first choice waits for further daemons to serve.
-const FIRST_PATIENCE: Duration = Duration::from_millis(500);
+const FIRST_TIMEOUT: Duration = Duration::from_millis(500);
 /// How much longer a node waits for the coordinator, before it names a substitute.
-const COORDINATOR_PATIENCE: Duration = Duration::from_millis(1200);
+const COORDINATOR_TIMEOUT: Duration = Duration::from_millis(1200);
 /// How long an impaired primary waits before it resigns. Its leaderships move first, so that its clients can follow them.
 const RESIGNATION_DELAY: Duration = Duration::from_secs(1);
 /// How long a healthy primary waits before it resigns for a better placed daemon. That closes connections, so it must not
@@ -32,7 +32,7 @@ const RESIGNATION_DELAY: Duration = Duration::from_secs(1);
 const RELOCATION_DELAY: Duration = Duration::from_secs(5);
 /// How much longer than its grace period a primary waits for a successor. It then serves again, and keeps its clients
 /// for the pause.
-const RESIGNATION_PATIENCE: Duration = Duration::from_secs(2);
+const RESIGNATION_TIMEOUT: Duration = Duration::from_secs(2);
 const RESIGNATION_PAUSE: Duration = Duration::from_secs(60);
 /// How long a former primary still refuses clients, in case their Sentinel has not heard of the successor yet.
 const RESIGNATION_LINGER: Duration = Duration::from_millis(500);
@@ -92,7 +92,7 @@ impl Primary {
             return Failover::NoSuccessor;
         }
         let grace = Duration::from_millis(self.own.grace_ms.into());
-        self.resigning_until = Some(now + grace + RESIGNATION_PATIENCE);
+        self.resigning_until = Some(now + grace + RESIGNATION_TIMEOUT);
         self.resign_at = Some(now + RESIGNATION_PAUSE);
         Failover::Started
     }
@@ -183,14 +183,14 @@ impl Primary {
         };
         // Some libraries resend their running commands when the primary changes, so it must have answered those.
         let grace = report.map_or(DEFAULT_GRACE, |it| Duration::from_millis(it.grace_ms.into()));
-        let patience = match chosen {
-            None => candidates().next().map(|_| FIRST_PATIENCE),
+        let timeout = match chosen {
+            None => candidates().next().map(|_| FIRST_TIMEOUT),
             Some(node) if is_heard(node) && report.is_some_and(|it| !it.is_serving) => Some(grace),
             Some(node) if hears_primary || silence(node).is_none() || self.peers.iter().any(vouches) => None,
             // This counts from now, since a long silence may be due to a stall of this node.
             Some(_) => Some(grace.saturating_sub(SILENT_AFTER)),
         };
-        self.replace_at = patience.map(|it| self.replace_at.map_or(now + it, |at| at.min(now + it)));
+        self.replace_at = timeout.map(|it| self.replace_at.map_or(now + it, |at| at.min(now + it)));
         let rank = |node| (acceptance(node), suitability(node));
         self.named = match self.replace_at {
             None => chosen,
@@ -210,7 +210,7 @@ impl Primary {
                 busiest
             }
             // Nodes that hear each other agree on the most suitable, and among those on the lowest ID.
-            Some(at) if at + COORDINATOR_PATIENCE <= now => {
+            Some(at) if at + COORDINATOR_TIMEOUT <= now => {
                 candidates().map(|(node, _)| *node).min_by_key(|node| (rank(*node), *node))
             }
             Some(_) => None,

@@ -6,7 +6,7 @@ const { setTimeout: sleep } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 
 const BULK = 500;
-const PATIENCE_MS = 120_000;
+const TIMEOUT_MS = 120_000;
 const job = { name: "job", data: { payload: "v".repeat(100) } };
 let errors = 0;
 
@@ -40,7 +40,7 @@ async function work(connection, concurrency, milliseconds) {
 createInterface({ input: process.stdin }).on("line", async (line) => {
   const [action, address, ...numbers] = line.split(" ");
   const [count, milliseconds = 0] = numbers.map(Number);
-  const timeout = sleep(PATIENCE_MS + 2 * milliseconds).then(() => Promise.reject(new Error(`timed out: ${line}`)));
+  const timeout = sleep(TIMEOUT_MS + 2 * milliseconds).then(() => Promise.reject(new Error(`timed out: ${line}`)));
   const rate = await Promise.race([{ fill, work }[action]({ url: `redis://${address}` }, count, milliseconds), timeout]);
   process.stdout.write(`${rate} ${errors}\n`);
   errors = 0;

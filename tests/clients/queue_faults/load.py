@@ -17,7 +17,7 @@ from collections import Counter
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from daemons import PATIENCE, background, until
+from daemons import TIMEOUT, background, until
 
 # Jobs offered per second. The workers complete at most 240, so that faults find jobs in the queue.
 RATE = 500
@@ -142,7 +142,7 @@ class Load:
         for process in self.processes:
             process.terminate()
         for process in self.processes:
-            process.wait(PATIENCE)
+            process.wait(TIMEOUT)
 
     def check_processes(self):
         for process in self.processes:

@@ -12,7 +12,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from daemons import HAYSTACKCTL, PATIENCE, SLOW_POLL, Cluster, run, until
+from daemons import HAYSTACKCTL, SLOW_POLL, TIMEOUT, Cluster, run, until
 
 NODES = range(3)
 HOSTS = [f"127.0.1.{node + 1}" for node in NODES]
@@ -89,7 +89,7 @@ class Haystack:
 
     def await_recovery(self):
         until(lambda: all("ready: every partition" in log.read_text() for log in self.cluster.logs))
-        run(*self.cluster.ctl, "--timeout", PATIENCE, "rolling-check", "--wait")
+        run(*self.cluster.ctl, "--timeout", TIMEOUT, "rolling-check", "--wait")
         until(
             lambda: all(
                 subprocess.run(["redis-cli", "-h", host, "ping"], capture_output=True).stdout == b"PONG\n"

@@ -161,7 +161,7 @@ fn made_up_call(kind: u8, index: LogIndex, reader: &mut Reader<'_>) -> Call {
     match kind & 7 {
         0 => Call::Prepare {
             id,
-            patience_ms: 1,
+            timeout_ms: 1,
             growth: 0,
             keys: vec![Wanted { key: key(a), needs_value: true }],
         },

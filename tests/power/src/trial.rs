@@ -14,7 +14,7 @@ use crate::guest::NODES;
 use crate::machine::{Boot, Machine};
 
 /// The timeout for a boot to reach the [`Moment`] of its power cut.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// The number of writes that must be acknowledged before a power cut under load, so that the cut puts data at risk.
 const WRITES_MIN: u64 = 500;
 
@@ -147,12 +147,10 @@ impl<'a> Trial<'a> {
         };
         let delay = Duration::from_micros(self.rng.below(longest.as_micros() as u64 + 1));
         let boot = self.machine.boot(self.rng.u64(), is_cached);
-        let deadline = now() + PATIENCE;
+        let deadline = now() + TIMEOUT;
         while !self.progress.has_reached(moment) {
             if !self.take_next(&boot, deadline)? {
-                return Err(Violation::Other(format!(
-                    "the cluster did not reach {moment:?} in {PATIENCE:?}"
-                )));
+                return Err(Violation::Other(format!("the cluster did not reach {moment:?} in {TIMEOUT:?}")));
             }
         }
         let deadline = now() + delay;

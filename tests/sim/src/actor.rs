@@ -226,9 +226,9 @@ impl Actor {
     }
 
     fn due(&mut self, now: u64, clock: Clock) -> Instant {
-        let (least, most) = self.load.patience;
-        let patience = now + self.dice.range(least, most);
-        clock.at(self.deadline.map_or(patience, |deadline| deadline.max(patience)))
+        let (least, most) = self.load.timeout;
+        let timeout = now + self.dice.range(least, most);
+        clock.at(self.deadline.map_or(timeout, |deadline| deadline.max(timeout)))
     }
 
     fn draw(&mut self, at: usize, now: u64, clock: Clock, record: &mut Record) {

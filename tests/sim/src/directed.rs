@@ -227,7 +227,7 @@ table! {
         PrefixGapIgnored => with_seed_0(tracking::caches_through_faults),
         PartitionsNotProbed => over_seeds(progress::pipelines_into_a_dead_partition),
         WithdrawalHidesWrite => over_seeds(withdrawal::a_gateway_that_is_cut_off),
-        WithdrawalImpatient => over_seeds(withdrawal::gateways_under_loss_and_an_election),
+        WithdrawalPremature => over_seeds(withdrawal::gateways_under_loss_and_an_election),
         LossFailsPipeline => in_both_modes(withdrawal::a_shared_connection_into_a_dead_partition),
         ResendInvited => over_seeds(resends::pipelines_of_all_libraries),
         ResendApplied => in_both_modes(resends::slow_pipelines_of_all_libraries),

@@ -151,7 +151,7 @@ pub(crate) fn calm(founders: usize, partitions: u32, apart: bool) -> Scenario {
         mix: [0, 1, 0, 0, 0, 0],
         think: 50 * MILLIS,
         small: (8, 16),
-        patience: (500 * MILLIS, 500 * MILLIS),
+        timeout: (500 * MILLIS, 500 * MILLIS),
         ..Load::default()
     };
     scenario

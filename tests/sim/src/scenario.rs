@@ -82,7 +82,7 @@ pub(crate) struct Load {
     /// The share of values that are large, and their maximum length in bytes.
     pub(crate) large: (Ppm, u64),
     /// The range of operation timeouts, in nanoseconds.
-    pub(crate) patience: (u64, u64),
+    pub(crate) timeout: (u64, u64),
     /// The share of writes with an unknown outcome that the client tries to resolve immediately.
     pub(crate) resolve: Ppm,
     /// Share of operations before which the client closes its sessions.
@@ -422,7 +422,7 @@ fn limits(dice: &mut Dice) -> Limits {
                 tail_transfer,
                 // Leave room for one oversized entry, which may exceed the in-flight limit.
                 stage: (tail_transfer + inflight) * 2 + (4 << 20),
-                patience: Duration::from_millis(dice.range(1_000, 10_000)),
+                timeout: Duration::from_millis(dice.range(1_000, 10_000)),
                 ..product
             }
         }
@@ -554,7 +554,7 @@ fn load(dice: &mut Dice) -> Load {
         } else {
             (0, 0)
         },
-        patience: (dice.range(100, 800) * MILLIS, dice.range(1_000, 5_000) * MILLIS),
+        timeout: (dice.range(100, 800) * MILLIS, dice.range(1_000, 5_000) * MILLIS),
         resolve: dice.pick(&[0, 500_000, 1_000_000]).unwrap_or(0),
         close: if dice.coin() { dice.magnitude(1_000, 200_000) as Ppm } else { 0 },
     }

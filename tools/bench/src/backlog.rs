@@ -24,7 +24,7 @@ use crate::{Fallible, interrupt, runner};
 /// The pause between the requests of a client on other keys, and between samples of memory.
 const PROBE_PERIOD: Duration = Duration::from_millis(5);
 /// How long a new cluster may take to report all its leaders.
-const LEADERS_PATIENCE: Duration = Duration::from_secs(5);
+const LEADERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Workload = fn(&Options, &mut Samples) -> Fallible<()>;
 const WORKLOADS: [(&str, Workload); 2] = [("drain", drain), ("values", values)];
@@ -82,7 +82,7 @@ fn observe<T>(
     work: impl FnOnce() -> T,
 ) -> Fallible<T> {
     // The status of a cluster that has just started may lack leaders, whose appearance is no election.
-    until(LEADERS_PATIENCE, || rounds(system).is_ok_and(|rounds| rounds.values().all(Option::is_some)));
+    until(LEADERS_TIMEOUT, || rounds(system).is_ok_and(|rounds| rounds.values().all(Option::is_some)));
     let elected = rounds(system)?;
     let pids = system.pids();
     let is_done = &AtomicBool::new(false);

@@ -18,16 +18,16 @@ use crate::{Fallible, interrupt};
 pub(crate) use pipeline::{Encoder, Pipeline};
 
 /// The longest wait for a reply, unless the caller sets a deadline.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Opens a blocking connection, for single commands whose replies are needed. Its reads and writes time out.
 pub(crate) fn connect(server: SocketAddr) -> Fallible<redis::Connection> {
     let info = format!("redis://{server}").into_connection_info()?;
     let info = info.set_tcp_settings(TcpSettings::default().set_nodelay(true));
-    let connection = redis::Client::open(info)?.get_connection_with_timeout(PATIENCE);
+    let connection = redis::Client::open(info)?.get_connection_with_timeout(TIMEOUT);
     let connection = connection.map_err(|error| format!("{server}: {error}"))?;
-    connection.set_read_timeout(Some(PATIENCE))?;
-    connection.set_write_timeout(Some(PATIENCE))?;
+    connection.set_read_timeout(Some(TIMEOUT))?;
+    connection.set_write_timeout(Some(TIMEOUT))?;
     Ok(connection)
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn send_all(
         if idle.len() == count {
             return Ok(());
         }
-        for (index, replies) in connections.receive(now() + PATIENCE)? {
+        for (index, replies) in connections.receive(now() + TIMEOUT)? {
             replies.error.map_or(Ok(()), Err)?;
             idle.push_back(index);
         }

@@ -12,7 +12,7 @@ use crate::system::System;
 use crate::workloads::{Clients, Workload};
 
 /// The time that the last operations get after the end of a measurement.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// The first backlog per client, for workloads that consume one.
 const BACKLOG_MIN: u64 = 20;
 
@@ -191,7 +191,7 @@ impl Load<'_> {
             if running == 0 {
                 break;
             }
-            let deadline = until.map_or(now + client::PATIENCE, |until| until + PATIENCE);
+            let deadline = until.map_or(now + client::TIMEOUT, |until| until + TIMEOUT);
             for (index, Replies { bytes, error, .. }) in connections.receive(deadline)? {
                 ready.push(index);
                 if let Some(error) = error {

@@ -20,7 +20,7 @@ const PIPELINE_BYTES: u64 = 200_000;
 const ROUND: u64 = 128;
 /// The pause before a round is repeated, and the time for which it may fail.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// How often a long fill prints its progress.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(15);
 
@@ -76,7 +76,7 @@ impl Records {
         let mut reported = start;
         for first in (0..self.keys).step_by((ROUND * depth) as usize) {
             let end = self.keys.min(first + ROUND * depth);
-            wait_for(&format!("{server} to accept the records"), PATIENCE, RETRY_PAUSE, || {
+            wait_for(&format!("{server} to accept the records"), TIMEOUT, RETRY_PAUSE, || {
                 let pipelines = (first..end).step_by(depth as usize).map(|from| {
                     let sets = (from..end.min(from + depth))
                         .map(|number| expiring_set(&record_key(number), self.value));

@@ -26,7 +26,7 @@ use source::Source;
 pub(crate) use source::numbered;
 
 /// The timeout of an operation.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How often idle connections run their timers. Shorter sleeps are expensive: see [`nap`](haystack_wire::time::nap).
 const TIMERS: Duration = Duration::from_millis(4);
 /// The timer period for connections that have enough bytes in flight to be paced.
@@ -183,7 +183,7 @@ impl Member {
     }
 
     fn submit(&mut self, source: &mut Source<'_>, slot: usize, now: Instant) -> Fallible<()> {
-        let deadline = now + PATIENCE;
+        let deadline = now + TIMEOUT;
         source.counter += 1;
         let request: data::Request = match source.load.mix {
             Mix::Plain(get, put, cas) => source.next((get, put, cas), &mut self.owned[slot]).into(),
@@ -317,7 +317,7 @@ impl Fleet {
         for member in members {
             for key in keys {
                 let operation = Operation::put(key.clone(), Bytes::new());
-                self.members[member].client.submit(at, operation, at + PATIENCE)?;
+                self.members[member].client.submit(at, operation, at + TIMEOUT)?;
             }
             self.collect(member, at);
         }

@@ -21,7 +21,7 @@ use crate::{Fallible, interrupt, process, runner};
 const CLIENTS: (usize, usize) = (4, 64);
 const IN_FLIGHT: usize = CLIENTS.0 * CLIENTS.1;
 /// The longest that the writes may take.
-const PATIENCE: Duration = Duration::from_secs(1800);
+const TIMEOUT: Duration = Duration::from_secs(1800);
 /// The time that every system gets to release its buffers after the last write.
 const IDLE: Duration = Duration::from_secs(2);
 /// The default value sizes.
@@ -77,7 +77,7 @@ fn records(options: &Options) -> Fallible<Samples> {
                 operations,
                 choice: Choice::Permuted,
                 mix: Mix::RandomValues,
-                duration: PATIENCE,
+                duration: TIMEOUT,
                 ..puts
             };
             eprintln!("{}", load::run(&load)?.line());

@@ -27,7 +27,7 @@ const NODES: usize = 3;
 /// The one-way delay of a datagram, which is also the clock's step.
 const WAY: Duration = Duration::from_micros(20);
 /// The timeout for bootstrap and for each operation, in virtual time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(StructOpt)]
 pub(crate) struct Options {

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::{Fallible, interrupt};
 
 /// The grace period between SIGTERM and SIGKILL.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The usual pause between two looks at a condition.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The unit of the times in `/proc/PID/stat`.
@@ -61,7 +61,7 @@ impl Drop for Process {
             return;
         }
         let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
-        if !until(PATIENCE, || self.has_ended()) {
+        if !until(TIMEOUT, || self.has_ended()) {
             let _ = self.0.kill();
             let _ = self.0.wait();
         }

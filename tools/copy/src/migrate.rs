@@ -49,7 +49,7 @@ use transfer::{Follower, Transfer};
 /// The most times that the copy starts over because Redis's topology has changed.
 const RESTARTS_MAX: u32 = 5;
 /// How long a follower's session tries to reconnect. After that, the follower itself looks for the source's primaries.
-const FOLLOWER_SESSION_PATIENCE: Duration = Duration::from_secs(2);
+const FOLLOWER_SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What to import or export.
 pub struct Migration {
@@ -80,11 +80,11 @@ pub struct Migration {
 pub fn migrate(direction: Direction, asked: &Migration, context: &Context) -> Result<Exit, Failure> {
     let mut access = Access::new(direction, &asked.redis, context)?;
     access.database = redis_database(direction, access.database, asked.db)?;
-    let patience = access.patience;
+    let retry_timeout = access.retry_timeout;
     if asked.follow {
         access.follows = true;
         access.rights += &format!(" {}", feed::RIGHTS);
-        access.patience = patience.min(FOLLOWER_SESSION_PATIENCE);
+        access.retry_timeout = retry_timeout.min(FOLLOWER_SESSION_TIMEOUT);
     }
     let remote = Remote::open(access)?;
     let name = remote.name.clone();
@@ -100,12 +100,12 @@ pub fn migrate(direction: Direction, asked: &Migration, context: &Context) -> Re
         crate::signals::stop_after_cleanup()
     };
     let result = if asked.follow {
-        let mut follower = Follower::new(&mut transfer, topology, asked, patience)?;
+        let mut follower = Follower::new(&mut transfer, topology, asked, retry_timeout)?;
         begin(danger.or(follower.danger()?))?;
         follower.run()
     } else {
         begin(danger)?;
-        copy_once(direction, &mut transfer, topology, patience)
+        copy_once(direction, &mut transfer, topology, retry_timeout)
     };
     let report = transfer.finish(result.err());
     say(&report.text(&name));
@@ -124,7 +124,7 @@ fn copy_once(
     direction: Direction,
     transfer: &mut Transfer<'_>,
     mut topology: Topology,
-    patience: Duration,
+    retry_timeout: Duration,
 ) -> Result<(), Failure> {
     loop {
         let result = match direction {
@@ -137,7 +137,7 @@ fn copy_once(
             return Err(failure);
         }
         say(&format!("{}; starting over", topology.interruption().ok_or(failure)?));
-        topology = topology.reopen(patience, Ok)?;
+        topology = topology.reopen(retry_timeout, Ok)?;
         transfer.report.start_over();
     }
 }

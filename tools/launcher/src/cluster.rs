@@ -15,7 +15,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::binaries::locate;
-use crate::process::{self, PATIENCE, poll};
+use crate::process::{self, TIMEOUT, poll};
 use crate::{Timing, binary, ctl_command, json, ports, prebuilt, signal, text};
 
 /// Daemons on reserved ports, each with its own state directory. Dropping the cluster kills them. A failed test keeps
@@ -280,7 +280,7 @@ impl Cluster {
         for name in stopped.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.spawn(&name, is_new);
         }
-        self.order(&["wait", "--ready", "--timeout", &PATIENCE.as_secs().to_string()]);
+        self.order(&["wait", "--ready", "--timeout", &TIMEOUT.as_secs().to_string()]);
         // A Redis port learns a moment later that the partitions answer, and refuses clients until then.
         if self.haystackd == locate("haystackd") {
             for name in self.running() {
@@ -333,7 +333,7 @@ impl Cluster {
     pub fn client(&self) -> Options {
         let mut options = Options::new(self.addresses());
         if self.timing == Timing::Tolerant {
-            options = options.timeout(PATIENCE);
+            options = options.timeout(TIMEOUT);
         }
         match &self.key {
             Some(key) => options.keys(KeyRing::from_file_text(key).unwrap()),
@@ -409,12 +409,12 @@ impl Cluster {
     }
 
     /// Runs `haystackctl`, asserts success, and returns its standard output and error. In a tolerant cluster, its
-    /// default timeout is [`PATIENCE`], and an order that finds no coordinator or member waits for one.
+    /// default timeout is [`TIMEOUT`], and an order that finds no coordinator or member waits for one.
     #[expect(clippy::disallowed_methods, reason = "a test of real daemons ends in real time")]
     pub fn order(&self, args: &[&str]) -> String {
-        let patience = format!("--timeout={}", PATIENCE.as_secs());
+        let timeout = format!("--timeout={}", TIMEOUT.as_secs());
         let is_tolerant = self.timing == Timing::Tolerant;
-        let defaults: &[&str] = if is_tolerant { &[&patience] } else { &[] };
+        let defaults: &[&str] = if is_tolerant { &[&timeout] } else { &[] };
         let start = Instant::now();
         loop {
             let output = self.ctl(&[defaults, args].concat());
@@ -424,7 +424,7 @@ impl Cluster {
             }
             let waits = is_tolerant && UNATTENDED.iter().any(|start| said.starts_with(start));
             assert!(
-                waits && start.elapsed() < PATIENCE,
+                waits && start.elapsed() < TIMEOUT,
                 "haystackctl {}: {}\n{said}",
                 args.join(" "),
                 output.status
@@ -447,7 +447,7 @@ impl Cluster {
             if wanted(&answer) {
                 return answer;
             }
-            let late = start.elapsed() > PATIENCE;
+            let late = start.elapsed() > TIMEOUT;
             assert!(!late, "haystackctl {}: timed out; last output: {answer}", args.join(" "));
             std::thread::sleep(CTL_POLL_INTERVAL);
         }

@@ -16,7 +16,7 @@ use crate::pauses;
 use crate::timing::{self, Timing};
 
 /// The timeout of every wait, long enough for a busy host.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Variables that would change what a daemon logs, whom it notifies, or how long it waits.
 const WITHHELD: [&str; 8] = [
@@ -65,7 +65,7 @@ pub fn poll<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = check() {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "timed out waiting for {what}");
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -169,13 +169,13 @@ impl Lines {
     /// Waits for the next line.
     #[track_caller]
     pub fn next(&self) -> String {
-        self.0.recv_timeout(PATIENCE).unwrap()
+        self.0.recv_timeout(TIMEOUT).unwrap()
     }
 
     fn until(&self, text: &str) -> Vec<String> {
         let mut seen: Vec<String> = Vec::new();
         while !seen.last().is_some_and(|line| line.contains(text)) {
-            match self.0.recv_timeout(PATIENCE) {
+            match self.0.recv_timeout(TIMEOUT) {
                 Ok(line) => seen.push(line),
                 Err(error) => panic!("waiting for {text:?}: {error}, after\n{}", seen.join("\n")),
             }
@@ -188,7 +188,7 @@ impl Lines {
     pub fn rest(&self) -> String {
         let mut rest = String::new();
         loop {
-            match self.0.recv_timeout(PATIENCE) {
+            match self.0.recv_timeout(TIMEOUT) {
                 Ok(line) => rest = rest + &line + "\n",
                 Err(RecvTimeoutError::Disconnected) => return rest,
                 Err(RecvTimeoutError::Timeout) => panic!("the pipe is still open after\n{rest}"),

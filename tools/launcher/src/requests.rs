@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::time::{Duration, Instant};
 
 /// Large requests wait for each other.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Appends a command.
 pub fn command(words: &[&[u8]], out: &mut Vec<u8>) {
@@ -131,8 +131,8 @@ impl Client {
         let connect = || {
             let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
             stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
-            stream.set_write_timeout(Some(PATIENCE)).map(|()| BufReader::new(stream))
+            stream.set_read_timeout(Some(TIMEOUT))?;
+            stream.set_write_timeout(Some(TIMEOUT)).map(|()| BufReader::new(stream))
         };
         let mut stream = self.stream.take().map_or_else(connect, Ok)?;
         // A server may refuse a request, and close the connection, before it has read all of it.

@@ -85,7 +85,7 @@ pub(super) struct Coordinator {
     /// The operation ID that the caller was given. Saved on the first restart, because each try has a new key in the
     /// operation table.
     pub(super) id: Option<OpId>,
-    /// The number of earlier tries that were fenced or nearly ran out of time. Each doubles the timeout (patience) of the
+    /// The number of earlier tries that were fenced or nearly ran out of time. Each doubles the timeout of the
     /// locks.
     pub(super) slow_tries: u32,
 }

@@ -35,8 +35,8 @@ use crate::work::Work;
 /// The most pieces in flight for all downloads together. Other replies wait behind them on their link.
 const WINDOW: usize = 8;
 /// The first wait for a piece. It doubles whenever a download stalls.
-const PATIENCE: Duration = Duration::from_millis(400);
-const PATIENCE_MAX: Duration = Duration::from_secs(4);
+const PIECE_TIMEOUT: Duration = Duration::from_millis(400);
+const PIECE_TIMEOUT_MAX: Duration = Duration::from_secs(4);
 /// An operation is sent again after this many stalls in a row, or after half as many if its daemon is silent.
 const STALLS_MAX: u32 = 4;
 /// Only this many downloads of one operation extend its deadline, so that it ends even if all of them fail.
@@ -65,7 +65,7 @@ struct Download {
     /// The pieces that have not arrived. The first `requested` of them are in flight.
     missing: VecDeque<u32>,
     requested: usize,
-    patience: Duration,
+    piece_timeout: Duration,
     stalls: u32,
     /// The time that the operation is given after each piece.
     extension: Duration,
@@ -199,9 +199,9 @@ impl Downloads {
         let timeout = op.deadline.saturating_since(op.first_sent.unwrap_or(now));
         let extension = if *begun <= EXTENDING_DOWNLOADS_MAX { timeout } else { Duration::ZERO };
         op.state = State::Downloading;
-        let patience = PATIENCE.max(op.retry).min(PATIENCE_MAX);
+        let piece_timeout = PIECE_TIMEOUT.max(op.retry).min(PIECE_TIMEOUT_MAX);
         op.refusal = None;
-        entry.wake_at(now + patience);
+        entry.wake_at(now + piece_timeout);
         let layout = outline.layout();
         self.running.push_back(Download {
             op: key,
@@ -212,7 +212,7 @@ impl Downloads {
             outline,
             layout,
             requested: 0,
-            patience,
+            piece_timeout,
             stalls: 0,
             extension,
         });
@@ -257,7 +257,7 @@ impl Downloads {
         if now < op.deadline {
             op.deadline = op.deadline.max(now + download.extension);
         }
-        op.wake = now + download.patience;
+        op.wake = now + download.piece_timeout;
         download.stalls = 0;
         let is_complete = |it: &Download| it.source.token == token && it.missing.is_empty();
         let Download { op, attempt, outline, values, .. } = self.take(is_complete, io)?;
@@ -276,11 +276,11 @@ impl Downloads {
             return Step::Reroute;
         };
         let heard = io.endpoint.remote(download.source.link).map(|remote| remote.last_heard);
-        let is_silent = heard.is_none_or(|heard| now.saturating_since(heard) >= download.patience);
+        let is_silent = heard.is_none_or(|heard| now.saturating_since(heard) >= download.piece_timeout);
         // A download without requests only waits for its turn. A daemon drops replies for which a link has no room.
         if core::mem::take(&mut download.requested) > 0 || is_silent {
             download.stalls += 1;
-            download.patience = (download.patience * 2).min(PATIENCE_MAX);
+            download.piece_timeout = (download.piece_timeout * 2).min(PIECE_TIMEOUT_MAX);
         }
         if download.stalls >= if is_silent { STALLS_MAX / 2 } else { STALLS_MAX } {
             entry.op.switch_daemon();
@@ -288,7 +288,7 @@ impl Downloads {
             self.take(|download| download.op == key, io);
             return Step::Reroute;
         }
-        entry.wake_at(now + download.patience);
+        entry.wake_at(now + download.piece_timeout);
         Step::Wait
     }
 

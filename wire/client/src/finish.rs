@@ -173,7 +173,7 @@ impl Finishes {
         let op = ops.get_mut(key)?;
         let mut participants = op.coordinator()?.participants.take()?;
         // The servers take over only when the locks time out, so keep trying for at least that long.
-        let deadline = op.deadline.max(now + participants.patience().max(FINISH_GRACE));
+        let deadline = op.deadline.max(now + participants.timeout().max(FINISH_GRACE));
         // Start the count at one, so that the try cannot complete before all calls have been sent.
         participants.finishing = 1;
         participants.unapplied = updates.len();
@@ -253,7 +253,7 @@ impl Finishes {
         }
         participants.forget_states();
         let id = (ticket.session, ticket.seq);
-        let deadline = now + participants.patience().max(FINISH_GRACE);
+        let deadline = now + participants.timeout().max(FINISH_GRACE);
         // The caller was told that the outcome is unknown, so either result of the fence is allowed.
         let key = ops.insert(Op::unrouted(Work::Fence(ticket, participants), deadline, bound));
         self.fences.insert(id, key);

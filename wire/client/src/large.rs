@@ -29,7 +29,7 @@ use haystack_wire::ids::{GroupId, HistoryId, LogIndex, SessionId, Version};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Response, TransactionId, UNCOMMITTED, Verdict};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::large::{LargeCall, LargeReply, OPEN_PATIENCE_MS, Share};
+use haystack_wire::message::large::{LargeCall, LargeReply, OPEN_TIMEOUT_MS, Share};
 use haystack_wire::message::scope::ScopeRequest;
 use haystack_wire::message::turn::{CommitOptions, Envelope};
 use haystack_wire::slot::slot_of;
@@ -44,7 +44,7 @@ use parts::Planned;
 
 /// The most `Stage` calls of one commit in flight.
 const WINDOW: usize = 4;
-pub(super) const RENEWAL_PERIOD: Duration = Duration::from_millis(OPEN_PATIENCE_MS / 5);
+pub(super) const RENEWAL_PERIOD: Duration = Duration::from_millis(OPEN_TIMEOUT_MS / 5);
 /// The extra time for a `Stage`, which may wait behind the others. Resending it earlier would multiply the work.
 const STAGE_TIME: Duration = Duration::from_millis(200);
 /// The pause before a commit that has given way to another one starts again.
@@ -65,7 +65,7 @@ pub(super) struct Run {
     checks: Vec<ScopeRequest>,
     pub(super) bytes: usize,
     /// How long the commit may go without progress.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
     /// The most `Stage` calls that any attempt has completed.
     furthest: usize,
     /// When an attempt last got further than all before it.
@@ -142,7 +142,7 @@ pub(super) enum Progress {
 }
 
 impl Run {
-    pub(super) fn new(mut commit: LargeCommit, limit: PartSize, patience: Duration) -> Result<Self, Error> {
+    pub(super) fn new(mut commit: LargeCommit, limit: PartSize, timeout: Duration) -> Result<Self, Error> {
         let is_draining = commit.is_draining;
         let (turn, checks) = commit.turn.take().unzip();
         let (parts, home_key) = parts::plan(commit, limit).ok_or_else(|| {
@@ -159,7 +159,7 @@ impl Run {
             turn,
             checks: checks.unwrap_or_default(),
             bytes,
-            patience,
+            timeout,
             furthest: 0,
             advanced_at: Instant::ZERO,
             attempt: Attempt::default(),

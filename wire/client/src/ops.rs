@@ -176,8 +176,8 @@ impl Op {
 
     /// Extends a large commit's deadline, unless its caller has given up.
     pub(super) fn note_progress(&mut self, now: Instant) {
-        if let Some(patience) = self.run().map(|run| run.patience).filter(|_| now < self.deadline) {
-            self.deadline = now + patience;
+        if let Some(timeout) = self.run().map(|run| run.timeout).filter(|_| now < self.deadline) {
+            self.deadline = now + timeout;
         }
     }
 

@@ -71,10 +71,10 @@ impl Oversized {
         let is_blind = is_plain && transaction.conditions.is_empty();
         let mut keys = if is_blind { Vec::new() } else { distinct_keys(&transaction) };
         keys.sort_by_cached_key(|wanted| slot_of(&wanted.key));
-        let patience = deadline.saturating_since(now);
+        let timeout = deadline.saturating_since(now);
         self.jobs.insert(
             id,
-            Job { transaction, is_plain, keys, bytes, patience, deadline, current: Try::default() },
+            Job { transaction, is_plain, keys, bytes, timeout, deadline, current: Try::default() },
         );
     }
 
@@ -129,13 +129,13 @@ impl Oversized {
                 Work::Request(Request::Query(Query::Observe { keys: job.keys[range.clone()].to_vec() })),
                 range,
             ),
-            Next::Commit(commit) => match Run::new(commit, self.part_size, job.patience) {
+            Next::Commit(commit) => match Run::new(commit, self.part_size, job.timeout) {
                 Ok(run) => (Work::Large(Box::new(run)), 0..0),
                 Err(error) => return self.end(id, Err(error), ledger),
             },
         };
         job.current.in_flight += 1;
-        let mut op = Op::unrouted(work, now + job.patience, None);
+        let mut op = Op::unrouted(work, now + job.timeout, None);
         // The job has been counted against the limits.
         op.bytes = 0;
         let key = ops.insert(op);
@@ -156,7 +156,7 @@ impl Oversized {
     pub(super) fn give_up(&mut self, now: Instant, id: OpId) -> Vec<OpId> {
         let Some(job) = self.jobs.get_mut(&id) else { return Vec::new() };
         job.deadline = now;
-        job.patience = Duration::ZERO;
+        job.timeout = Duration::ZERO;
         self.requests.iter().filter(|(_, (job, _))| *job == id).map(|(request, _)| *request).collect()
     }
 }
@@ -171,7 +171,7 @@ struct Job {
     /// The job's share of the client's limit on bytes.
     bytes: usize,
     /// The time for each request.
-    patience: Duration,
+    timeout: Duration,
     /// No try begins after this.
     deadline: Instant,
     current: Try,

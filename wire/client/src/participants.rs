@@ -9,7 +9,7 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{ClusterId, HistoryId, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{
-    self, Action, Call, Locked, PATIENCE_MAX_MS, Remote, Transaction, TransactionId, Wanted,
+    self, Action, Call, Locked, Remote, TIMEOUT_MAX_MS, Transaction, TransactionId, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Base;
@@ -21,9 +21,9 @@ use crate::data::Absences;
 use crate::key::Key;
 
 /// The base time for which a transaction's first try may hold its locks before the servers can abort it.
-/// [`PATIENCE_ROUND_TRIPS`] round trips are added for each partition involved, and more time for very many keys.
-const PATIENCE: Duration = Duration::from_secs(1);
-const PATIENCE_ROUND_TRIPS: u32 = 3;
+/// [`TIMEOUT_ROUND_TRIPS`] round trips are added for each partition involved, and more time for very many keys.
+const TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT_ROUND_TRIPS: u32 = 3;
 /// The maximum number of a try's `Prepare` calls in flight that fetch values for `Get`. Each reply can be as large as a
 /// whole transaction, so this limits what is sent in vain for a transaction that turns out to be too large.
 const FETCHES_MAX: usize = 8;
@@ -57,7 +57,7 @@ pub(super) struct Participants {
     pub(super) id: TransactionId,
     pub(super) cluster: ClusterId,
     pub(super) locking: Locking,
-    patience_ms: u32,
+    timeout_ms: u32,
     /// All of the transaction's keys, including those in the home partition. They are sorted by slot, which is the
     /// locking order.
     keys: Vec<Planned>,
@@ -157,7 +157,7 @@ impl Participants {
             id,
             cluster: map.cluster,
             locking: Locking::Ordered,
-            patience_ms: 0,
+            timeout_ms: 0,
             keys,
             next: 0,
             remote_bytes: 0,
@@ -174,19 +174,19 @@ impl Participants {
         self.keys.chunk_by(|a, b| map.group_of(a.slot) == map.group_of(b.slot)).count()
     }
 
-    pub(super) fn set_patience(&mut self, partitions: usize, round_trip: Duration, doublings: u32) {
+    pub(super) fn set_timeout(&mut self, partitions: usize, round_trip: Duration, doublings: u32) {
         let first =
-            PATIENCE + (round_trip * partitions as u32 + work_time(self.keys.len())) * PATIENCE_ROUND_TRIPS;
-        self.patience_ms = (first.as_millis() << doublings.min(16)).min(PATIENCE_MAX_MS.into()) as u32;
+            TIMEOUT + (round_trip * partitions as u32 + work_time(self.keys.len())) * TIMEOUT_ROUND_TRIPS;
+        self.timeout_ms = (first.as_millis() << doublings.min(16)).min(TIMEOUT_MAX_MS.into()) as u32;
     }
 
-    pub(super) fn patience(&self) -> Duration {
-        Duration::from_millis(self.patience_ms.into())
+    pub(super) fn timeout(&self) -> Duration {
+        Duration::from_millis(self.timeout_ms.into())
     }
 
     /// Whether the try has held a lock for so long that the servers will soon recover it.
     pub(super) fn is_near_recovery(&self, now: Instant) -> bool {
-        self.locked_since.is_some_and(|since| now - since > self.patience() * 3 / 4)
+        self.locked_since.is_some_and(|since| now - since > self.timeout() * 3 / 4)
     }
 
     /// The lowest slot that no `Prepare` has covered.
@@ -232,7 +232,7 @@ impl Participants {
         let keys = &self.keys[range];
         let call = Call::Prepare {
             id: self.id,
-            patience_ms: self.patience_ms,
+            timeout_ms: self.timeout_ms,
             growth: keys.iter().map(|planned| planned.growth).sum::<usize>() as u32,
             keys: keys.iter().map(|planned| planned.wanted.clone()).collect(),
         };

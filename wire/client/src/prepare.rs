@@ -9,8 +9,8 @@
 //! the client continues one partition at a time in slot order, and waits for locks. If it may hold a lock out of that
 //! order, it first releases all locks and restarts.
 //!
-//! A lock has a *patience* of 1 s plus three round trips per partition, after which its leader treats it as abandoned. A
-//! try that has nearly used up the patience releases its locks, and starts again with twice as much.
+//! A lock has a *timeout* of 1 s plus three round trips per partition, after which its leader treats it as abandoned. A
+//! try that has nearly used up the timeout releases its locks, and starts again with twice as much.
 
 use std::time::Duration;
 

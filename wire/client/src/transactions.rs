@@ -77,7 +77,7 @@ impl Transactions {
         let partitions = participants.partitions(map);
         coordinator.participant_count = partitions - 1;
         self.participating += coordinator.participant_count;
-        participants.set_patience(partitions, answer_time.bound(), coordinator.slow_tries);
+        participants.set_timeout(partitions, answer_time.bound(), coordinator.slow_tries);
         let is_first_try = coordinator.id.is_none();
         // A turn may not cover all keys, and waiting for another key while holding the turn could deadlock.
         if is_first_try && (partitions > 2 || coordinator.commit.options.turn.is_some()) {

@@ -41,12 +41,12 @@ pub(super) enum Work {
 }
 
 impl Work {
-    /// `part_size` and `patience` apply to a large commit.
+    /// `part_size` and `timeout` apply to a large commit.
     #[inline]
-    pub(super) fn new(request: Request, part_size: PartSize, patience: Duration) -> Result<Self, Error> {
+    pub(super) fn new(request: Request, part_size: PartSize, timeout: Duration) -> Result<Self, Error> {
         Ok(match request {
             Request::Commit(commit) => Self::Commit(Box::new(Coordinator::new(*commit))),
-            Request::Large(commit) => Self::Large(Box::new(Run::new(*commit, part_size, patience)?)),
+            Request::Large(commit) => Self::Large(Box::new(Run::new(*commit, part_size, timeout)?)),
             Request::Forward { key, payload } => {
                 Self::Forward(Forward { key, payload, ..Forward::default() })
             }

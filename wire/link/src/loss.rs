@@ -145,7 +145,7 @@ pub(super) struct Sent {
     largest_acked: Option<u64>,
     threshold: u64,
     /// The longest RTT of a spuriously lost packet. Raises the time threshold.
-    patience: Duration,
+    reordering_delay: Duration,
     /// Losses since the last window reduction that have not proven spurious.
     lost_unproven: u64,
     in_flight: u64,
@@ -361,7 +361,8 @@ impl Sent {
                         // anyway.
                         let wanted = (self.threshold * 2).max(overtaken + 1);
                         self.threshold = self.threshold.max(wanted.min((next - number) / 2));
-                        self.patience = self.patience.max(now.saturating_since(packet.sent_at));
+                        self.reordering_delay =
+                            self.reordering_delay.max(now.saturating_since(packet.sent_at));
                     }
                 }
                 State::Passive => {}
@@ -393,7 +394,7 @@ impl Sent {
         self.loss_at = None;
         let Some(largest) = self.largest_acked else { return lost };
         // Spurious losses raise the time threshold, up to two RTTs.
-        let delay = rtt.loss_delay().max(self.patience.min(2 * rtt.smoothed()));
+        let delay = rtt.loss_delay().max(self.reordering_delay.min(2 * rtt.smoothed()));
         // Only a packet that a later one has overtaken is judged here; the probe timeout covers the rest. A wrong
         // verdict cannot duplicate a message, because the receiver discards the second copy by its sequence.
         while self.cursor < largest {

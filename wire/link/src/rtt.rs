@@ -140,8 +140,8 @@ mod tests {
     fn sample_spanning_a_process_pause_is_ignored() {
         let mut rtt = Rtt::default();
         rtt.sample(MS, Duration::ZERO);
-        let patience = rtt.probe_timeout();
+        let timeout = rtt.probe_timeout();
         rtt.sample(Duration::from_secs(3600), ACK_HOLD);
-        assert_eq!(rtt.probe_timeout(), patience);
+        assert_eq!(rtt.probe_timeout(), timeout);
     }
 }

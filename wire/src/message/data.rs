@@ -40,7 +40,7 @@ pub const OPERATIONS_MAX: usize = 100_000;
 /// Maximum distinct keys of one transaction, and maximum keys of one query.
 pub const KEYS_MAX: usize = 32_000;
 /// Longest time for which a [`Call::Prepare`] may lock keys before their partition recovers the transaction.
-pub const PATIENCE_MAX_MS: u32 = 30_000;
+pub const TIMEOUT_MAX_MS: u32 = 30_000;
 /// Longest time for which a leader holds a [`Query::Watch`] or [`Query::Wait`] that has no changes to return.
 pub const WATCH_WAIT_MAX_MS: u32 = 10_000;
 /// Maximum keys of a [`Query::Wait`]. That many of the longest keys fit one request.
@@ -243,7 +243,7 @@ pub enum Call {
         id: TransactionId,
         /// How long to hold the locks before asking the transaction's home partition for the decision. The home
         /// partition aborts the transaction if it is still undecided.
-        patience_ms: u32,
+        timeout_ms: u32,
         /// Bytes of the keys and values that the transaction may add here, for the memory limit.
         growth: u32,
         /// The keys.

@@ -21,7 +21,7 @@ pub const STAGED_BYTES_MAX: usize = 1 << 20;
 /// a watcher.
 pub const SLICE_WORK_MAX: u32 = 2048;
 /// A home aborts an open commit that its client has not renewed for this long.
-pub const OPEN_PATIENCE_MS: u64 = 5000;
+pub const OPEN_TIMEOUT_MS: u64 = 5000;
 /// The sequence number in the ID of every large commit. No session uses it.
 pub const LARGE_SEQ: u64 = 0;
 /// Only the parts with a lower number may contain a [`Step::Move`].

@@ -8,8 +8,9 @@ use haystack_wire::time::Duration;
 
 use super::peers::{Peer, SILENT_ROUNDS, Seq};
 use super::{
-    DEFERRING_PATIENCE, Election, HURRY_ROUNDS, N_LIMIT, NONCE_BITS, NONCE_MASK, Observed, Output, PATIENCE,
-    PERIOD_LIMIT, QUARTERS, QUICK_ROUNDS, ROUND_TRIPS, RTT_CHECK_INTERVAL, State, URGENT, WORRIED,
+    DEFERRING_ROUNDS, Election, HURRY_ROUNDS, N_LIMIT, NONCE_BITS, NONCE_MASK, Observed, Output,
+    PERIOD_LIMIT, QUARTERS, QUICK_ROUNDS, ROUND_TRIPS, RTT_CHECK_INTERVAL, State, TIMEOUT_ROUNDS, URGENT,
+    WORRIED,
 };
 
 /// A round-trip measurement that may end a lengthened round early.
@@ -300,10 +301,10 @@ impl Election {
     pub(super) fn may_take_over(&self, state: &State) -> bool {
         // The preferred replica gets the first try, so that leaders start where the placement wants them.
         let hopeful = self.highest.n == 0 && self.highest.node != self.config.me;
-        let patience = if hopeful || state.is_disk_slow { DEFERRING_PATIENCE } else { PATIENCE };
+        let timeout = if hopeful || state.is_disk_slow { DEFERRING_ROUNDS } else { TIMEOUT_ROUNDS };
         let another = state.leads() != Some(self.highest);
         // A replica without a majority could not win, and its higher ballot would only disrupt the others.
-        state.may_lead && another && self.quorum_connected && self.leaderless >= patience
+        state.may_lead && another && self.quorum_connected && self.leaderless >= timeout
     }
 
     /// Takes over with a new ballot, and starts a round immediately to observe the promises.
@@ -388,11 +389,11 @@ impl Election {
         let renews = is_spent && self.has_prompt_majority(|peer| peer.answered >= self.round, state);
         let strands = happy && state.may_lead && (renews || self.peers.iter().any(stranding));
         self.stranded = if strands { self.stranded.saturating_add(1) } else { 0 };
-        if self.stranded >= PATIENCE {
+        if self.stranded >= TIMEOUT_ROUNDS {
             // A stranded peer cannot take back its promise, so only a higher ballot can include it again.
             self.stats.reballots += 1;
             self.lead(now, state);
-        } else if self.unhappy >= PATIENCE && (!self.quorum_connected || self.highest > ballot) {
+        } else if self.unhappy >= TIMEOUT_ROUNDS && (!self.quorum_connected || self.highest > ballot) {
             // A leader that is merely stalled stays, since stepping down would not produce a better one.
             self.stats.step_downs += 1;
             self.outputs.push_back(Output::StepDown);

@@ -151,14 +151,14 @@ impl Broadcast {
         leader.peers[self.peer(node)?].acked
     }
 
-    /// Probes `node` for its progress. A learner that was silent for `patience` may have discarded its state, so its
+    /// Probes `node` for its progress. A learner that was silent for `timeout` may have discarded its state, so its
     /// catch-up restarts.
-    pub fn probe_progress(&mut self, now: Instant, node: NodeId, patience: Duration) {
+    pub fn probe_progress(&mut self, now: Instant, node: NodeId, timeout: Duration) {
         let Some(at) = self.peer(node) else { return };
         let Part::Leader(leader) = &mut self.part else { return };
         let peer = &mut leader.peers[at];
         // Only a learner is reset, since only a learner may return with an empty log in the same view.
-        if at >= self.voters && now.saturating_since(peer.heard) >= patience {
+        if at >= self.voters && now.saturating_since(peer.heard) >= timeout {
             *peer = Peer::new(now, None, &self.limits);
             peer.retry.hasten(now);
             self.counters.learners_renewed += 1;
@@ -168,14 +168,14 @@ impl Broadcast {
     }
 
     /// The weight of the decided entries that `node` lacks, or `None` if it needs a snapshot or was silent for
-    /// `patience`. Undecided entries are excluded, since every follower lags on those under load.
-    pub fn lacks(&self, now: Instant, node: NodeId, patience: Duration) -> Option<u64> {
+    /// `timeout`. Undecided entries are excluded, since every follower lags on those under load.
+    pub fn lacks(&self, now: Instant, node: NodeId, timeout: Duration) -> Option<u64> {
         let Part::Leader(leader) = &self.part else { return None };
         if node == self.me {
             return Some(0);
         }
         let peer = &leader.peers[self.peer(node)?];
-        if now.saturating_since(peer.heard) >= patience {
+        if now.saturating_since(peer.heard) >= timeout {
             return None;
         }
         let Flow::Open(_) = &peer.flow else { return None };

@@ -129,7 +129,7 @@ impl Broadcast {
     pub(super) fn is_copied(&self, now: Instant, leader: &Leader) -> bool {
         let copies = |peer: &Peer| {
             let needs = matches!(&peer.flow, Flow::Open(stream) if stream.on_snapshot());
-            needs && peer.copies.is_some_and(|at| now.saturating_since(at) < self.limits.patience)
+            needs && peer.copies.is_some_and(|at| now.saturating_since(at) < self.limits.timeout)
         };
         leader.peers[..self.voters].iter().any(copies)
     }

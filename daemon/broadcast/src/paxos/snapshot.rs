@@ -61,7 +61,7 @@ impl Snapshots {
     }
 
     pub(super) fn poll_timeout(&self, limits: &Limits) -> Option<Instant> {
-        self.frozen.map(|frozen| frozen.used + limits.patience)
+        self.frozen.map(|frozen| frozen.used + limits.timeout)
     }
 
     /// The frozen snapshot, if `log` still holds all entries after it, including any stop-sign.
@@ -193,7 +193,7 @@ impl Broadcast {
             // A silent follower would only keep the snapshot and its log in memory. It is planned when it answers.
             if let Part::Leader(leader) = &self.part
                 && matches!(leader.peers[peer].flow, Flow::Waiting)
-                && now.saturating_since(leader.peers[peer].heard) < self.limits.patience
+                && now.saturating_since(leader.peers[peer].heard) < self.limits.timeout
             {
                 self.plan(now, peer);
             }
@@ -270,7 +270,7 @@ impl Broadcast {
     /// Releases an idle frozen snapshot.
     pub(super) fn snapshot_timeout(&mut self, now: Instant) {
         let Some(frozen) = self.snapshots.frozen else { return };
-        if now.saturating_since(frozen.used) < self.limits.patience {
+        if now.saturating_since(frozen.used) < self.limits.timeout {
             return;
         }
         self.thaw();

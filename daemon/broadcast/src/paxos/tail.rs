@@ -69,7 +69,7 @@ impl Broadcast {
     pub fn serves_copy(&self) -> bool {
         let peers = if let Part::Leader(leader) = &self.part { &leader.peers[..] } else { &[] };
         let is_copying = |peer: &Peer| {
-            self.clock.saturating_since(peer.heard) <= self.limits.patience
+            self.clock.saturating_since(peer.heard) <= self.limits.timeout
                 && matches!(&peer.flow, Flow::Open(stream) if stream.on_snapshot() || peer.copies.is_some())
         };
         self.snapshots.hold().is_some() || peers.iter().any(is_copying)
@@ -81,9 +81,9 @@ impl Broadcast {
     }
 
     /// Keeps the entries from `from` on for a lagging voter, which would need them if the leader failed. The request
-    /// expires after [`Limits::patience`].
+    /// expires after [`Limits::timeout`].
     pub fn retain(&mut self, now: Instant, from: Option<LogIndex>) {
-        self.retained = from.map(|from| (from, now + self.limits.patience));
+        self.retained = from.map(|from| (from, now + self.limits.timeout));
     }
 
     /// The cumulative weight of the log. Only differences are meaningful.
@@ -97,16 +97,16 @@ impl Broadcast {
         peers.iter().enumerate().filter_map(move |(at, peer)| {
             let Flow::Open(stream) = &peer.flow else { return None };
             let from = stream.snapshot().map_or(stream.confirmed, |snapshot| snapshot.index);
-            (from >= self.log.start() && now.saturating_since(peer.heard) <= self.limits.patience).then(
-                || Lag {
+            (from >= self.log.start() && now.saturating_since(peer.heard) <= self.limits.timeout).then(|| {
+                Lag {
                     node: self.peers[at],
                     is_voter: at < self.voters,
                     needs_snapshot: stream.on_snapshot(),
                     from,
                     position: self.log.weight_below(from),
                     bytes: self.log.weight_between(from, self.decided),
-                },
-            )
+                }
+            })
         })
     }
 
@@ -140,7 +140,7 @@ impl Broadcast {
             for (at, peer) in leader.peers.iter().enumerate() {
                 let is_voter = at < self.voters;
                 match &peer.flow {
-                    _ if now.saturating_since(peer.heard) > self.limits.patience => {}
+                    _ if now.saturating_since(peer.heard) > self.limits.timeout => {}
                     Flow::Open(stream) if stream.on_snapshot() || peer.copies.is_some() => {
                         keep(stream.confirmed, self.tails.transfer);
                     }

@@ -55,7 +55,7 @@ pub struct Limits {
     /// which amortizes cache misses.
     pub announce_batch: u64,
     /// How long log entries or a frozen snapshot are kept for an unresponsive follower.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl Default for Limits {
@@ -76,7 +76,7 @@ impl Default for Limits {
             announce: Duration::from_millis(5),
             announce_busy: Duration::from_millis(100),
             announce_batch: 8 << 10,
-            patience: Duration::from_secs(10),
+            timeout: Duration::from_secs(10),
         }
     }
 }

@@ -428,7 +428,7 @@ mutations! {
         /// A gateway that withdraws closes a connection without replies, although its pipeline may have written.
         WithdrawalHidesWrite,
         /// A gateway withdraws as soon as its requests are late.
-        WithdrawalImpatient,
+        WithdrawalPremature,
         /// A command on a lost partition fails the rest of its pipeline.
         LossFailsPipeline,
         /// A command that had no effect gets `TRYAGAIN`, although others of its pipeline may have written.

@@ -54,7 +54,7 @@ use peers::Seen;
 const QUERY_PERIOD: Duration = Duration::from_millis(500);
 /// How long a process waits for a proposal's outcome, or for its old cluster to answer, before its status message
 /// suggests `--abandon-old-data`.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
@@ -118,7 +118,7 @@ pub struct Bootstrap {
     /// A received proposal, held until this process has finished searching for an existing cluster.
     proposal: Option<BootstrapProposal>,
     next_query: Instant,
-    /// When the wait for a proposal's outcome or for a cluster member began, and whether it has exceeded [`PATIENCE`].
+    /// When the wait for a proposal's outcome or for a cluster member began, and whether it has exceeded [`TIMEOUT`].
     waiting: (Instant, bool),
     rng: Rng,
     lsn: u64,
@@ -489,7 +489,7 @@ impl Bootstrap {
         if matches!(self.phase, Phase::Standby { cluster } if self.reachable_members(cluster) > 0) {
             self.waiting = (now, false);
         }
-        self.waiting.1 = now.saturating_since(self.waiting.0) >= PATIENCE;
+        self.waiting.1 = now.saturating_since(self.waiting.0) >= TIMEOUT;
         match &self.phase {
             Phase::Granted { list } => {
                 let id = list_id(list);

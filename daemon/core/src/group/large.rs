@@ -12,7 +12,7 @@ use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::backup::{BackupRequest, Step};
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::TransactionId;
-use haystack_wire::message::large::{FIRST_PLAIN_PART, LargeCall, LargeReply, OPEN_PATIENCE_MS, Share};
+use haystack_wire::message::large::{FIRST_PLAIN_PART, LargeCall, LargeReply, OPEN_TIMEOUT_MS, Share};
 use haystack_wire::message::turn::Envelope;
 
 use super::context::Context;
@@ -24,7 +24,7 @@ use crate::store::{Limits, Store};
 
 /// How often a leader checks its timers, and repeats unanswered slices.
 const PERIOD: Duration = Duration::from_millis(250);
-const OPEN_PATIENCE: Duration = Duration::from_millis(OPEN_PATIENCE_MS);
+const OPEN_TIMEOUT: Duration = Duration::from_millis(OPEN_TIMEOUT_MS);
 /// How often a partition reports the commits of which it has parts.
 const REPORT_PERIOD: Duration = Duration::from_secs(1);
 /// How long a call or a reply counts as progress. It outlasts the time between two reports.
@@ -211,7 +211,7 @@ impl LargeCommits {
         let mut before = std::mem::take(&mut self.homed);
         for (id, is_open) in commits.homed() {
             let homed = match before.remove(&id) {
-                // A new leader does not know when the client last renewed, and so grants the full patience.
+                // A new leader does not know when the client last renewed, and so grants the full timeout.
                 None if is_open => Homed::Open { renewed: cx.now },
                 // Slices start only from a closed record in the applied state, whose outcome no later leader can
                 // change.
@@ -231,7 +231,7 @@ impl LargeCommits {
 
     fn abort_idle(&self, cx: &mut Context<'_>) {
         for (&id, homed) in &self.homed {
-            if matches!(homed, Homed::Open { renewed } if *renewed + OPEN_PATIENCE <= cx.now) {
+            if matches!(homed, Homed::Open { renewed } if *renewed + OPEN_TIMEOUT <= cx.now) {
                 // A timeout only proposes the abort. If a `Decide` precedes it in the log, it has no effect.
                 propose(cx, &LargeCall::Abort { id });
             }

@@ -42,7 +42,7 @@ const VOTER_TIME_MAX: Duration = Duration::from_secs(32);
 /// A voter is *slow* while it limits writes to less than the [`scale`] in this time: 32 MiB/s by default.
 const SLOW_VOTER_TIME: Duration = Duration::from_secs(8);
 /// The total time for which a slow voter may limit writes.
-const SLOW_VOTER_PATIENCE: Duration = Duration::from_secs(30);
+const SLOW_VOTER_TIMEOUT: Duration = Duration::from_secs(30);
 /// That total is forgotten once the slow voter has not limited writes for this long.
 const SLOW_VOTER_MEMORY: Duration = Duration::from_secs(600);
 /// During a move that `snapshot_rate` caps, the lowest rate spends the transfer budget in this time: 8 MiB/s by default.
@@ -127,7 +127,7 @@ impl SlowVoters {
     /// copy. Once the time is used up, copies are not paced either: they would limit writes even more than replay did.
     fn may_limit(&mut self, node: NodeId, is_replaying: bool) -> bool {
         let total = self.totals.get(&node).map_or(Duration::ZERO, |(total, _)| *total);
-        let has_time = total < SLOW_VOTER_PATIENCE;
+        let has_time = total < SLOW_VOTER_TIMEOUT;
         if has_time && is_replaying {
             self.totals.insert(node, (total + self.interval, self.reviewed_at));
         }

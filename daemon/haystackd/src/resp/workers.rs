@@ -262,8 +262,8 @@ impl Workers {
             worker.map_err(|error| Limit::Internal.abort(format!("cannot start an interpreter: {error}")))?;
         let worker = self.slots[at].insert(worker);
         worker.loan = loan.or(worker.loan.take()).filter(|_| !limits.policy().reserves_memory);
-        let patience = STALL_MAX.max(self.command_timeout).max(limits.script_time * STALL_FACTOR);
-        worker.batch = Some((id, now + patience));
+        let timeout = STALL_MAX.max(self.command_timeout).max(limits.script_time * STALL_FACTOR);
+        worker.batch = Some((id, now + timeout));
         worker.process.allow(allowance);
         worker.process.request(frame);
         worker.sources.note_sent(sources);

@@ -30,9 +30,9 @@ use crate::execution::contact::Contact;
 
 /// How long a client may pause within its transaction or pipeline, and how long it may take to end it.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// A write that has not ended this long after the withdrawal is reported as uncertain.
-const WRITE_PATIENCE: Duration = Duration::from_millis(200);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Whether and why a gateway sends its clients elsewhere.
 pub(super) struct Failover {
@@ -77,7 +77,7 @@ impl Failover {
     }
 
     pub(super) fn abandons_writes(&self, now: Instant) -> bool {
-        self.contact.withdrawn_at.is_some_and(|since| since + WRITE_PATIENCE <= now)
+        self.contact.withdrawn_at.is_some_and(|since| since + WRITE_TIMEOUT <= now)
     }
 
     /// Whether the connections to a port are closed once they are answered.
@@ -126,7 +126,7 @@ pub(super) fn has_finished(
     now: Instant,
 ) -> bool {
     let is_answered = input.held.is_none() && input.is_starved;
-    let until = (since.max(arrival.active_at) + PAUSE_MAX).min(since + PATIENCE);
+    let until = (since.max(arrival.active_at) + PAUSE_MAX).min(since + TIMEOUT);
     let expects_more = !input.is_empty()
         || session.is_in_transaction()
         || session.is_watching()

@@ -408,7 +408,7 @@ impl Trace {
             let due = arrival.sent_at + guard.client_timeout;
             (due, Some(due + RESEND_DELAY_MAX))
         } else {
-            (arrival.patience_end(), None)
+            (arrival.timeout_at(), None)
         };
         let is_open = matches!(self.stage, Stage::Compared | Stage::Slow(_) | Stage::Unread)
             && arrival.may_have_written()
@@ -435,7 +435,7 @@ impl Trace {
     ) {
         let now = guard.now;
         let has_closed = life.has_closed() || life.is_abandoned();
-        let has_given_up = arrival.has_timed_out || life.is_abandoned() && arrival.patience_end() <= now;
+        let has_given_up = arrival.has_timed_out || life.is_abandoned() && arrival.timeout_at() <= now;
         let has_written = arrival.may_have_written();
         let unlist = |key| {
             guard.overdue.write().remove(key);

@@ -129,8 +129,8 @@ impl Contact {
             && (LOSS_TIME..LOSS_TIME + TICK_MAX).contains(&backend.now.saturating_since(sent))
         {
             // This exceeds `LOSS_TIME` only with a timeout above 5 s, which tests on overloaded hosts have.
-            let patience = LOSS_TIME.max(backend.timeout * 2 / 5);
-            backend.health.handle_ignored_probe(backend.now, group, sent, patience);
+            let timeout = LOSS_TIME.max(backend.timeout * 2 / 5);
+            backend.health.handle_ignored_probe(backend.now, group, sent, timeout);
         }
         self.review(backend);
     }
@@ -153,9 +153,9 @@ impl Contact {
         backend.health.is_out_of_touch = self.silence >= TOUCH_TIME + slack;
         self.answered_since.take_if(|_| self.silence >= RETURN_TIME + slack);
         // A stall that commands can wait out must close no connection.
-        let patience = backend.timeout.max(TIMEOUT);
-        mutate!(backend, WithdrawalImpatient => let patience = TICK_MAX);
-        if self.silence >= patience {
+        let timeout = backend.timeout.max(TIMEOUT);
+        mutate!(backend, WithdrawalPremature => let timeout = TICK_MAX);
+        if self.silence >= timeout {
             self.service = if now < self.expects_answer_until { Service::Pending } else { Service::Isolated };
             self.withdrawn_at = self.withdrawn_at.or(self.has_served.then_some(now));
             backend.health.lost.clear();

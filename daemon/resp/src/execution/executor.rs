@@ -17,7 +17,6 @@ mod markers;
 mod mutations;
 mod origin;
 mod parking;
-mod patience;
 mod queues;
 mod reads;
 mod remote;
@@ -27,6 +26,7 @@ mod scripts;
 mod states;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 pub(crate) mod waiters;
 
 use std::collections::VecDeque;
@@ -51,7 +51,6 @@ use grouped_transactions::GroupedTransaction;
 use jobs::Jobs;
 use markers::Markers;
 use parking::Parking;
-use patience::Activity;
 use queues::Queues;
 use reads::Reads;
 use remote::RemoteUnits;
@@ -59,6 +58,7 @@ use routes::Routes;
 use routing::Stage;
 use scripts::Scripts;
 use states::{State, States, WaitFor};
+use timeouts::Activity;
 use waiters::Waiters;
 
 /// The IDs of owners that are not connections start here.

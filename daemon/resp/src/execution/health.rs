@@ -52,17 +52,17 @@ impl Health {
         }
     }
 
-    /// Notes that a probe has timed out. Its partition is lost once it has answered nothing for `patience`.
+    /// Notes that a probe has timed out. Its partition is lost once it has answered nothing for `timeout`.
     pub(super) fn handle_ignored_probe(
         &mut self,
         now: Instant,
         group: GroupId,
         sent: Instant,
-        patience: Duration,
+        timeout: Duration,
     ) {
         // A partition that has answered another request meanwhile is only slow.
         if self.answered.get(&group).is_none_or(|at| *at <= sent)
-            && *self.ignoring.entry(group).or_insert(sent) + patience <= now
+            && *self.ignoring.entry(group).or_insert(sent) + timeout <= now
         {
             self.lost.insert(group);
         }
@@ -103,9 +103,9 @@ mod tests {
         Instant::ZERO + Duration::from_secs(number)
     }
 
-    fn is_lost_after_probe(health: &mut Health, sent: u64, patience: u64) -> bool {
+    fn is_lost_after_probe(health: &mut Health, sent: u64, timeout: u64) -> bool {
         health.handle_timeout(second(sent + 2), GROUP);
-        health.handle_ignored_probe(second(sent + 2), GROUP, second(sent), Duration::from_secs(patience));
+        health.handle_ignored_probe(second(sent + 2), GROUP, second(sent), Duration::from_secs(timeout));
         health.has_lost()
     }
 
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_patience_spans_several_probes_and_restarts_with_an_answer() {
+    fn a_long_timeout_spans_several_probes_and_restarts_with_an_answer() {
         let health = &mut Health::default();
         assert_eq!([0, 2, 4].map(|sent| is_lost_after_probe(health, sent, 6)), [false, false, true]);
         health.handle_answer(second(7), GROUP);

@@ -102,7 +102,7 @@ impl Context<'_> {
 }
 
 /// The time after which a read is probably waiting for a lock.
-fn read_patience(cx: &Context<'_>) -> Duration {
+fn read_timeout(cx: &Context<'_>) -> Duration {
     STALLED_READ_TIME + cx.backend.client.answer_time().smoothed() * 4
 }
 
@@ -346,7 +346,7 @@ impl Job {
         if matches!(
             self.phase,
             Phase::Reading(_, Purpose::Supplement) | Phase::Listing(..) | Phase::Searching(_)
-        ) && self.attempt.supplement_start + read_patience(cx) <= cx.now
+        ) && self.attempt.supplement_start + read_timeout(cx) <= cx.now
             && self.turn.is_held()
             && !mutated!(cx.backend, TurnKeptWhileStalled)
         {
@@ -362,7 +362,7 @@ impl Job {
             Phase::Reading(round, Purpose::Supplement)
                 if self.scopes.turns == 1 && round.unanswered().any(|key| !self.scopes.covers(key)) =>
             {
-                read_patience(cx)
+                read_timeout(cx)
             }
             // Without its turn the job must start again, so it would never finish on a network that is merely slow.
             _ => STALLED_TIME * self.scopes.turns,

@@ -50,11 +50,11 @@ struct Round {
 }
 
 impl Round {
-    fn ask(&mut self, backend: &mut Backend, node: NodeId, after: Option<u64>, patience: Duration) {
+    fn ask(&mut self, backend: &mut Backend, node: NodeId, after: Option<u64>, timeout: Duration) {
         let question = Question::Redis(RedisCommand { after, ..self.command.clone() });
         let id = backend.rng.u64();
         let request = data::Control::Inspect(node, Box::new(question));
-        backend.ask(Owner::Survey(id), AdminTarget::Node(node), request, backend.now + patience);
+        backend.ask(Owner::Survey(id), AdminTarget::Node(node), request, backend.now + timeout);
         self.in_flight.insert(id, node);
     }
 }
@@ -99,20 +99,20 @@ impl Surveys {
         }
     }
 
-    /// Advances the rounds, and returns one that has ended. `patience` is the time limit for each page. A round
+    /// Advances the rounds, and returns one that has ended. `timeout` is the time limit for each page. A round
     /// that could not start in time has no total.
     pub(crate) fn poll(
         &mut self,
         backend: &mut Backend,
         nodes: &[NodeId],
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<(Vec<ConnectionId>, Option<Total>)> {
         while self.running.len() < ROUNDS_MAX
             && let Some(mut round) = self.waiting.pop_front()
         {
             let only = round.only;
             let nodes = if only.is_some() { only.as_slice() } else { nodes };
-            nodes.iter().for_each(|node| round.ask(backend, *node, None, patience));
+            nodes.iter().for_each(|node| round.ask(backend, *node, None, timeout));
             self.running.push(round);
         }
         for (id, outcome) in self.answers.drain(..) {
@@ -125,13 +125,12 @@ impl Surveys {
                 let next = share.next;
                 round.total.add(share);
                 if next.is_some() && round.total.bytes <= SURVEY_BYTES_MAX {
-                    round.ask(backend, node, next, patience);
+                    round.ask(backend, node, next, timeout);
                 }
             }
         }
         // A silent daemon makes every round slow, and the queue must not outlast the commands' timeout.
-        if let Some(round) = self.waiting.pop_front_if(|round| round.joined + 3 * patience / 2 < backend.now)
-        {
+        if let Some(round) = self.waiting.pop_front_if(|round| round.joined + 3 * timeout / 2 < backend.now) {
             return Some((round.connections, None));
         }
         let ended = self.running.iter().position(|round| round.in_flight.is_empty())?;

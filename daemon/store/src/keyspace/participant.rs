@@ -6,7 +6,7 @@ use haystack_instrument::mutation::mutated;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::client::{Outcome, Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{
-    Change, Expiry, Locked, PATIENCE_MAX_MS, Response, TRANSACTION_BYTES_MAX, TransactionId, Update, Wanted,
+    Change, Expiry, Locked, Response, TIMEOUT_MAX_MS, TRANSACTION_BYTES_MAX, TransactionId, Update, Wanted,
 };
 use haystack_wire::slot::slot_of;
 use smallvec::SmallVec;
@@ -34,7 +34,7 @@ impl Keyspace {
     pub(crate) fn prepare(
         &mut self,
         id: TransactionId,
-        patience_ms: u32,
+        timeout_ms: u32,
         growth: u32,
         keys: &[Wanted],
     ) -> Outcome {
@@ -80,8 +80,8 @@ impl Keyspace {
         if has_long_value || response.encoded_len() > TRANSACTION_BYTES_MAX {
             return Response::TooLarge.into();
         }
-        // The patience is capped, so that a dead client cannot block its keys for long.
-        let overdue = self.rows.clock + u64::from(patience_ms.min(PATIENCE_MAX_MS)) * 1000;
+        // The timeout is capped, so that a dead client cannot block its keys for long.
+        let overdue = self.rows.clock + u64::from(timeout_ms.min(TIMEOUT_MAX_MS)) * 1000;
         // The lock reserves the update's memory now, because `Finish` must not be refused later.
         let lock = LockRow::new(id, overdue, u64::from(growth).div_ceil(keys.len().max(1) as u64));
         let found = keys.iter().map(|wanted| &wanted.key[..]).zip(deadlines);

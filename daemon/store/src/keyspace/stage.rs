@@ -13,7 +13,7 @@ use crate::layout::LockRow;
 use crate::tables::Table;
 
 /// The microseconds after which a lock is overdue. That matters only if its commit has no last piece for the key.
-const LOCK_PATIENCE: u64 = 30_000_000;
+const LOCK_TIMEOUT: u64 = 30_000_000;
 
 fn locking(parts: &[Part]) -> impl Iterator<Item = &Piece> + Clone {
     parts.iter().flat_map(|part| &part.pieces).filter(|piece| piece.step.locks())
@@ -71,7 +71,7 @@ impl Keyspace {
         if locking(parts).any(has_failed) && !mutated!(self.rows.limits, StageUntested) {
             return LargeReply::Conflict.into();
         }
-        let lock = LockRow::new(id, self.rows.clock + LOCK_PATIENCE, 0);
+        let lock = LockRow::new(id, self.rows.clock + LOCK_TIMEOUT, 0);
         for part in parts {
             // A repeated part keeps its index, by which a slice tells whether the decision covers it.
             let row_key = part_key(id, part);

@@ -63,8 +63,8 @@ impl Store {
             }
             Call::Flush { session, seq, ack_below, flush } => self.flush(session, seq, ack_below, &flush),
             Call::Add { session, seq, ack_below, addition } => self.add(session, seq, ack_below, &addition),
-            Call::Prepare { id, patience_ms, growth, keys } => {
-                self.keys.prepare(id, patience_ms, growth, &keys)
+            Call::Prepare { id, timeout_ms, growth, keys } => {
+                self.keys.prepare(id, timeout_ms, growth, &keys)
             }
             Call::Finish { id, updates, unchanged } => self.keys.finish(id, &updates, &unchanged),
             Call::Recover { id } => self.recover(id),

@@ -77,7 +77,7 @@ fn set(value: &str, expiry: Expiry) -> Action {
 
 fn prepare(key: &Bytes) -> Call {
     let keys = vec![Wanted { key: key.clone(), needs_value: true }];
-    Call::Prepare { id: FOREIGN, patience_ms: 1000, growth: 5000, keys }
+    Call::Prepare { id: FOREIGN, timeout_ms: 1000, growth: 5000, keys }
 }
 
 fn finish(key: &Bytes, lock: Version, value: &str) -> Call {

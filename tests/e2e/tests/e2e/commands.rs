@@ -15,7 +15,7 @@ mod watch_gaps;
 
 use std::process::{Command, Output, Stdio};
 
-use haystack_e2e::process::{Lines, PATIENCE, Process};
+use haystack_e2e::process::{Lines, Process, TIMEOUT};
 use haystack_e2e::{Cluster, feed, text};
 
 /// One node with several partitions. Faults are the subject of other tests.

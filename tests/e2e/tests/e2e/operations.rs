@@ -13,7 +13,7 @@ use haystack_client::{BlockingClient, BlockingWatch, EventKind};
 use haystack_e2e::{Cluster, binary, metrics, poll, ports, text};
 
 /// The timeout of calls that must succeed.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// One daemon with four partitions and a cluster key.
@@ -30,7 +30,7 @@ impl Node {
     }
 
     fn connect(&self) -> BlockingClient {
-        BlockingClient::connect(self.cluster.client().timeout(PATIENCE)).unwrap()
+        BlockingClient::connect(self.cluster.client().timeout(TIMEOUT)).unwrap()
     }
 
     fn metric(&self, name: &str) -> f64 {
@@ -46,7 +46,7 @@ impl Node {
 
 /// The key and kind of a watch's next event.
 fn next(watch: &mut BlockingWatch) -> (String, EventKind) {
-    let event = watch.next_timeout(PATIENCE).unwrap().expect("no event arrived");
+    let event = watch.next_timeout(TIMEOUT).unwrap().expect("no event arrived");
     (text(&event.key), event.kind)
 }
 

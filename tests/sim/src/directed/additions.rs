@@ -32,7 +32,7 @@ pub(super) fn an_addition_behind_a_string(mutations: Mutations) -> Check {
 pub(super) fn an_addition_behind_a_lock(mutations: Mutations) -> Check {
     let id = TransactionId { session: SESSION, seq: 2, home: Slot(16_000) };
     let keys = vec![Wanted { key: KEY, needs_value: true }];
-    let store = store_after(&[Call::Prepare { id, patience_ms: 1000, growth: 0, keys }, add(1)], mutations);
+    let store = store_after(&[Call::Prepare { id, timeout_ms: 1000, growth: 0, keys }, add(1)], mutations);
     ensure!(
         store.keys().get(&KEY).is_none(),
         Lock,

@@ -27,7 +27,7 @@ pub(super) fn a_victim_that_is_locked(mutations: Mutations) -> Check {
         Call::Execute { session, seq: 1, ack_below: 1, transaction, remote: Vec::new() },
         Call::Prepare {
             id,
-            patience_ms: 1000,
+            timeout_ms: 1000,
             growth: 0,
             keys: vec![Wanted { key: keys[0].clone(), needs_value: true }],
         },

@@ -26,7 +26,7 @@ use crate::scenario::shape::{Joiner, Provisioning};
 use crate::scenario::{MILLIS, SECONDS, Scenario};
 
 /// How long the operator waits. The directory replaces a replica only after a minute, and a probation takes 90 s.
-const PATIENCE: u64 = 150 * SECONDS;
+const TIMEOUT: u64 = 150 * SECONDS;
 
 /// A durable cluster with little load. It repairs nothing by itself, so only the advice can end a problem.
 fn quiet(founders: usize) -> Scenario {
@@ -131,7 +131,7 @@ impl Operator {
                 seen.push(verdict);
             }
             let waited = self.sim.world.now() - since;
-            assert!(waited < PATIENCE, "status has said:\n{}\n\nand at last:\n{said}", seen.join("\n\n"));
+            assert!(waited < TIMEOUT, "status has said:\n{}\n\nand at last:\n{said}", seen.join("\n\n"));
             self.sim.pass(50 * MILLIS + waited / 8).unwrap();
         }
     }

@@ -29,7 +29,7 @@ const EXECUTOR: usize = 1;
 const LOW: &str = "hello";
 const HIGH: &str = "foo";
 const REPLY: Bytes = Bytes::from_static(b"reply");
-const PATIENCE: u64 = 30 * SECONDS;
+const TIMEOUT: u64 = 30 * SECONDS;
 
 /// Three durable nodes, and two clients that do only what the schedule tells them.
 fn scenario() -> Scenario {
@@ -85,7 +85,7 @@ impl Script {
     }
 
     fn until<T>(&mut self, what: &str, poll: impl Fn(&mut Self) -> Option<T>) -> Result<T, Violation> {
-        let deadline = self.sim.world.now() + PATIENCE;
+        let deadline = self.sim.world.now() + TIMEOUT;
         loop {
             if let Some(found) = poll(self) {
                 return Ok(found);
@@ -102,7 +102,7 @@ impl Script {
 
     fn submit(&mut self, client: usize, request: Request) -> OpId {
         let (core, now) = self.client(client);
-        core.submit(now, request, now + Duration::from_nanos(PATIENCE)).expect("the request is valid")
+        core.submit(now, request, now + Duration::from_nanos(TIMEOUT)).expect("the request is valid")
     }
 
     fn outcome(&mut self, client: usize, op: OpId) -> Result<Result<Answer, Error>, Violation> {

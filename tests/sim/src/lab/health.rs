@@ -134,7 +134,7 @@ fn loaded(seed: u64) -> Scenario {
     load.think = 20 * MILLIS;
     load.mix = [1, 2, 0, 1, 0, 0];
     load.small = (700, 900);
-    load.patience = (3 * SECONDS, 3 * SECONDS);
+    load.timeout = (3 * SECONDS, 3 * SECONDS);
     loaded
 }
 

@@ -55,7 +55,7 @@ fn start_from(
     load.think = 10 * MILLIS;
     load.mix = [0, 1, 0, 0, 0, 0];
     load.small = (value, value);
-    load.patience = (SECONDS, SECONDS);
+    load.timeout = (SECONDS, SECONDS);
     let mut sim = lab::start(seed, scenario, mutations)?;
     sim.await_state("most keys exist", |world| {
         world.stores().all(|store| store.len() > KEYS as u64 * 3 / 4)

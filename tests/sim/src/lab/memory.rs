@@ -63,7 +63,7 @@ impl Lab {
         load.think = 15 * MILLIS;
         load.mix = [0, 1, 0, 0, 0, 0];
         load.small = (8, 2 * VALUE);
-        load.patience = (DEADLINE, DEADLINE);
+        load.timeout = (DEADLINE, DEADLINE);
         let sim = lab::start(0, scenario, Mutations::none())?;
         let first_op = sim.world.record.history.ops.len();
         Ok(Self { sim, first_op })

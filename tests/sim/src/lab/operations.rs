@@ -34,7 +34,7 @@ pub(super) fn scenario(partitions: u32, mutations: Mutations) -> Scenario {
     // Under a mutation, skip the reference log comparison, so that the workload's own checker must catch the bug.
     let has_reference = mutations == Mutations::none();
     scenario.operations =
-        Some(Mix { patience: (30 * SECONDS, 30 * SECONDS), has_reference, ..Mix::default() });
+        Some(Mix { timeout: (30 * SECONDS, 30 * SECONDS), has_reference, ..Mix::default() });
     scenario
 }
 

@@ -137,7 +137,7 @@ mod tests {
         load.small = (930, 970);
         load.mix = [1, 8, 0, 0, 0, 0];
         load.think = 60 * MILLIS;
-        load.patience = (3 * SECONDS, 3 * SECONDS);
+        load.timeout = (3 * SECONDS, 3 * SECONDS);
         let sim = &mut lab::start(0, scenario, Mutations::none())?;
         // The manual asks for three times the memory limit, and a margin for the log's segments.
         sim.world.daemons().for_each(|at| sim.world.disks[at].files.capacity = 5 * LIMIT);

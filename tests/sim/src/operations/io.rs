@@ -112,8 +112,8 @@ impl Io {
         self.is_active()
     }
 
-    pub(crate) fn patience(&mut self) -> u64 {
-        self.dice.range(self.mix.patience.0, self.mix.patience.1)
+    pub(crate) fn timeout(&mut self) -> u64 {
+        self.dice.range(self.mix.timeout.0, self.mix.timeout.1)
     }
 
     /// Submits a request, and returns the number that its reply will have.
@@ -138,8 +138,8 @@ impl Io {
     }
 
     /// Submits a request and waits for its reply.
-    pub(crate) async fn ask(&mut self, request: Request, patience: u64) -> Result<Answer, Error> {
-        let number = self.send(request, self.clock().at(self.now() + patience));
+    pub(crate) async fn ask(&mut self, request: Request, timeout: u64) -> Result<Answer, Error> {
+        let number = self.send(request, self.clock().at(self.now() + timeout));
         loop {
             if let Some((_, reply)) = self.receive(u64::MAX, Some(number)).await {
                 return reply;
@@ -188,8 +188,8 @@ impl Io {
         let call = Call { workload, transaction, is_large, start, end, outcome: Outcome::Unknown };
         self.observed().calls.push(call);
 
-        let patience = self.patience();
-        let mut reply = self.ask(request, patience).await;
+        let timeout = self.timeout();
+        let mut reply = self.ask(request, timeout).await;
         if let Err(Error::Unknown(ticket)) = &reply
             && self.dice.chance(self.mix.resolve)
         {
@@ -291,7 +291,7 @@ impl<M: Machine> Driver<M> {
     pub(crate) async fn step(&mut self, io: &mut Io, until: u64) {
         let map = io.map().await;
         while let Some((tag, request)) = self.machine.poll_request(&map, io.local()) {
-            let deadline = io.local() + request.wait() + Duration::from_nanos(io.patience());
+            let deadline = io.local() + request.wait() + Duration::from_nanos(io.timeout());
             self.tags.insert(io.send(request, deadline), tag);
         }
         let timeout = self.machine.poll_timeout().map_or(u64::MAX, |due| io.clock().when(due));

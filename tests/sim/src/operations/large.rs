@@ -60,8 +60,8 @@ pub(crate) async fn read(io: &mut Io, key: &Bytes, is_peek: bool) -> Result<Opti
             .map(|index| Selector::Rows(Selection { key: 0, select: all(index), ahead: 0 }))
             .into(),
     };
-    let patience = io.patience();
-    let Ok(Answer::Response(response)) = io.ask(data::Request::Keys(fetch), patience).await else {
+    let timeout = io.timeout();
+    let Ok(Answer::Response(response)) = io.ask(data::Request::Keys(fetch), timeout).await else {
         return Ok(None);
     };
     let (at, mut keys, mut excerpts) = match response {

@@ -76,8 +76,8 @@ async fn scan(io: &mut Io) {
     let map = io.map().await;
     let slots = map.partitions[io.dice.index(map.partitions.len())].slots();
     let after = io.dice.pick(&["b", "e", "m"]).map(Bytes::from);
-    let patience = io.patience();
-    if io.ask(Operation::Scan { slots, after, limit: 200 }.into(), patience).await.is_ok() {
+    let timeout = io.timeout();
+    if io.ask(Operation::Scan { slots, after, limit: 200 }.into(), timeout).await.is_ok() {
         io.count("scans");
     }
 }

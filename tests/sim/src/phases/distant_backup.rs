@@ -18,7 +18,7 @@ use crate::world::World;
 /// The range of round trips. All are longer than the shortest limit of a hold.
 const ROUND_TRIPS: (u64, u64) = (200 * MILLIS, 800 * MILLIS);
 /// The default timeout of `haystackctl`.
-const PATIENCE: u64 = 10 * SECONDS;
+const TIMEOUT: u64 = 10 * SECONDS;
 /// The number of concurrent transfers.
 const TELLERS: usize = 2;
 
@@ -55,7 +55,7 @@ pub(super) fn back_up_from_afar(sim: &mut Cluster) -> Check {
     for _ in 0..TELLERS {
         let is_over = Rc::clone(&is_over);
         user_at(sim, near).spawn(false, |mut io| async move {
-            io.mix.patience = (PATIENCE, PATIENCE);
+            io.mix.timeout = (TIMEOUT, TIMEOUT);
             while !is_over.get() {
                 bank::act(&mut io).await?;
                 io.sleep(round_trip / 2).await;
@@ -64,7 +64,7 @@ pub(super) fn back_up_from_afar(sim: &mut Cluster) -> Check {
         });
     }
     user_at(sim, auditor).spawn(false, |mut io| async move {
-        io.mix.patience = (PATIENCE, PATIENCE);
+        io.mix.timeout = (TIMEOUT, TIMEOUT);
         let result = backups::take(&mut io, 16 << 10, 0, Rc::default()).await?;
         is_over.set(true);
         ensure!(

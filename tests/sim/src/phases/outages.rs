@@ -227,7 +227,7 @@ fn write_keys(sim: &mut Cluster, length: u64) -> Result<Vec<(Bytes, u64)>, Viola
         user_at(sim, sim.world.auditor()).spawn(false, move |mut io| async move {
             let key = expiry::key(io.unique());
             let ttl_ms = length / MILLIS * percent / 100;
-            io.mix.patience = (10 * SECONDS, 10 * SECONDS);
+            io.mix.timeout = (10 * SECONDS, 10 * SECONDS);
             // A write with an unknown outcome may still apply, so its key has no known deadline.
             if io.run(Workload::Expiry, expiry::create(&key, ttl_ms)).await?.then().is_some() {
                 keys.borrow_mut().push((key, io.now() + ttl_ms * MILLIS));

@@ -79,7 +79,7 @@ fn target(origin: &Scenario) -> Scenario {
         redis: None,
         // The reference logs cannot begin at the positions of a timed history.
         wall_clocks: None,
-        operations: Some(Mix { patience: (10 * SECONDS, 10 * SECONDS), ..Mix::default() }),
+        operations: Some(Mix { timeout: (10 * SECONDS, 10 * SECONDS), ..Mix::default() }),
         session_ttl: Duration::from_secs(900),
         ..origin.clone()
     };

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use haystack_wire::message::backup::IDLE_MAX;
-use haystack_wire::message::data::PATIENCE_MAX_MS;
+use haystack_wire::message::data::TIMEOUT_MAX_MS;
 
 use crate::check::{Check, ensure};
 use crate::cluster::Cluster;
@@ -35,9 +35,9 @@ pub(crate) fn has_backups(world: &World) -> bool {
 }
 
 pub(crate) fn await_unlocked(sim: &mut Cluster) -> Check {
-    let patience = u64::from(PATIENCE_MAX_MS) * MILLIS;
+    let timeout = u64::from(TIMEOUT_MAX_MS) * MILLIS;
     let is_unlocked =
-        sim.run_until(patience + SLACK, |world| world.stores().all(|store| store.locks().count() == 0))?;
+        sim.run_until(timeout + SLACK, |world| world.stores().all(|store| store.locks().count() == 0))?;
     ensure!(is_unlocked, Unlocked, "keys stay locked in a healed cluster: {}", sim.world);
     let is_clean =
         sim.run_until(SLACK, |world| world.stores().all(|store| store.large_commits().is_empty()))?;
@@ -62,7 +62,7 @@ pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
 
     user_at(sim, sim.world.auditor()).spawn(false, |mut io| async move {
         let appends = io.observed().appends;
-        io.mix.patience = (10 * SECONDS, 10 * SECONDS);
+        io.mix.timeout = (10 * SECONDS, 10 * SECONDS);
         io.retry(Workload::Counters, counters::audit()).await?;
         io.retry(Workload::Bank, bank::audit()).await?;
         io.retry(Workload::Appends, appends::audit(appends)).await?;

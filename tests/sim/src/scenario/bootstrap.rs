@@ -66,7 +66,7 @@ pub(crate) fn apply(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) 
         mix: [1, 1, 0, 0, 0, 0],
         think: 200 * MILLIS,
         small: (8, 16),
-        patience: (SECONDS, SECONDS),
+        timeout: (SECONDS, SECONDS),
         ..Load::default()
     };
 }

@@ -155,7 +155,7 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
     });
     scenario.operations.get_or_insert(Mix {
         think: SECONDS,
-        patience: scenario.load.patience,
+        timeout: scenario.load.timeout,
         is_short_of_memory: scenario.memory_limit.is_some(),
         ..Mix::default()
     });

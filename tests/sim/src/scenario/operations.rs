@@ -53,7 +53,7 @@ pub(crate) struct Mix {
     /// A task's mean think time, in nanoseconds.
     pub(crate) think: u64,
     /// The range of request timeouts.
-    pub(crate) patience: (u64, u64),
+    pub(crate) timeout: (u64, u64),
     /// The probability that a transaction is sent as its equivalent plain operation, if it has one.
     pub(crate) plain: Ppm,
     /// The share of appends that are sent as large commits.
@@ -86,7 +86,7 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
     let mix = Mix {
         workloads,
         think: tasks.max(1) * SECONDS / dice.magnitude(20, 120),
-        patience: (load.patience.0, load.patience.1 * dice.range(1, 2)),
+        timeout: (load.timeout.0, load.timeout.1 * dice.range(1, 2)),
         plain: dice.pick(&[0, 500_000, 900_000]).unwrap_or(0),
         large: if workloads[Workload::Large as usize] { 200_000 } else { 0 },
         resolve: dice.pick(&[0, 500_000, 1_000_000]).unwrap_or(0),

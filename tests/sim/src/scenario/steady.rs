@@ -40,7 +40,7 @@ pub(crate) fn calm(scenario: &mut Scenario) {
         mix: [5, 4, 0, 1, 0, 0],
         think: THINK,
         small: (8, 100),
-        patience: (SECONDS, SECONDS),
+        timeout: (SECONDS, SECONDS),
         ..Load::default()
     };
 }

@@ -30,7 +30,7 @@ fn p99_latency(percent: u32) -> Result<Duration, Violation> {
     load.think = 400 * MILLIS;
     load.mix = [1, 1, 0, 0, 0, 0];
     load.keys = 4 * CLIENTS;
-    load.patience = (LOSSY_FOR, LOSSY_FOR);
+    load.timeout = (LOSSY_FOR, LOSSY_FOR);
     let mut sim = Cluster::new(1, scenario, Mutations::none());
     sim.run(8 * SECONDS)?;
     let first = sim.world.record.history.ops.len();

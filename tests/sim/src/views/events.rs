@@ -279,9 +279,9 @@ impl ViewSim {
                 let died = |node: &&NodeId| self.deaths[index(**node)].is_some_and(|at| at < before);
                 next.iter().filter(died).count() * 2 >= next.len()
             };
-            let patience = if self.plan.late > 0 { LATE_CRASH_DETECTION_MAX } else { CRASH_DETECTION_MAX };
+            let timeout = if self.plan.late > 0 { LATE_CRASH_DETECTION_MAX } else { CRASH_DETECTION_MAX };
             ensure!(
-                !died(since.saturating_sub(patience)),
+                !died(since.saturating_sub(timeout)),
                 Live,
                 "view {view} was handed to {next:?} at {} ms, long after half of them crashed",
                 since / MS

@@ -91,7 +91,7 @@ fn tiny(dice: &mut Dice) -> Limits {
         tail_lagging: entries(10),
         tail_transfer: entries(20),
         stage: entries(200),
-        patience: Duration::from_secs(2),
+        timeout: Duration::from_secs(2),
         ..Limits::default()
     }
 }

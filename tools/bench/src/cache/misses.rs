@@ -16,7 +16,7 @@ use crate::system::{Daemons, MEMORY, Setup, System, Valkey};
 use crate::variants::{Partitions, Variant};
 use crate::{Fallible, interrupt};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const LIMIT_MIB: u64 = 2;
 const VALUE: [u8; 100] = [b'x'; 100];
 const PIPELINE: u64 = 100;
@@ -72,7 +72,7 @@ const CASES: [Case; 6] = [
 
 fn restart(daemons: &mut Daemons, step: usize) -> Fallible<()> {
     daemons.stop_and_start(step);
-    wait_for("a daemon to restart", PATIENCE, POLL_INTERVAL, || Ok(daemons.serves_redis()))?;
+    wait_for("a daemon to restart", TIMEOUT, POLL_INTERVAL, || Ok(daemons.serves_redis()))?;
     daemons.ctl(&["--timeout", "60", "wait", "--ready"]).map(drop)
 }
 
@@ -80,7 +80,7 @@ fn restart(daemons: &mut Daemons, step: usize) -> Fallible<()> {
 fn drain(daemons: &mut Daemons, step: usize) -> Fallible<()> {
     if step == 1 {
         daemons.join();
-        wait_for("a daemon to join", PATIENCE, POLL_INTERVAL, || {
+        wait_for("a daemon to join", TIMEOUT, POLL_INTERVAL, || {
             Ok(daemons.ctl(&["drain", "n3", "--plan"]).is_ok())
         })?;
         daemons.ctl(&["--timeout", "120", "drain", "n3", "--wait"])?;

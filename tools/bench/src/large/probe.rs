@@ -17,7 +17,7 @@ use crate::system::System;
 const CONNECTIONS: u32 = 32;
 const HASHES: u64 = 10_000;
 /// The time that overdue requests get after the end of the work. Those that remain count as failed.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The Redis ports with the fastest first, and the index of the last one's server, which leads the fewest partitions.
 pub(super) fn ranked_ports(system: &dyn System) -> Fallible<(Vec<u16>, usize)> {
@@ -69,7 +69,7 @@ impl Probe<'_> {
         let mut client = Client::new(port);
         let mut measured = Measured::new("");
         while end.get().is_none_or(|end| due < *end) {
-            if end.get().is_some_and(|end| end.elapsed() > PATIENCE) {
+            if end.get().is_some_and(|end| end.elapsed() > TIMEOUT) {
                 measured.failed += 1;
             } else {
                 let request = self.request(&mut rng);

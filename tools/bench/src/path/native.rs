@@ -7,7 +7,7 @@ use haystack_client::core::{Client, Config, Operation};
 use haystack_wire::Instant;
 use haystack_wire::rng::Rng;
 
-use super::{Caller, PATIENCE};
+use super::{Caller, TIMEOUT};
 
 pub(super) struct Native {
     client: Client,
@@ -34,7 +34,7 @@ impl Caller for Native {
             Some(value) => Operation::put(key, value.clone()),
             None => Operation::get(key),
         };
-        self.client.submit(now, operation, now + PATIENCE).map(drop).map_err(|error| error.to_string())
+        self.client.submit(now, operation, now + TIMEOUT).map(drop).map_err(|error| error.to_string())
     }
 
     fn run(&mut self, now: Instant) -> Result<usize, String> {

@@ -20,7 +20,7 @@ use crate::process::{POLL_INTERVAL, pause, program_in, temp_dir_in, wait_for};
 use crate::variants::Variant;
 
 /// The longest wait for a cluster to start, or to come to rest.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// The timeout of one attempt to read every partition. Each attempt opens a new connection, so that the client's
 /// backoff does not delay the start.
 const ATTEMPT: Duration = Duration::from_millis(100);
@@ -61,7 +61,7 @@ impl Daemons {
             daemons.cluster.start(name);
         }
         let options = daemons.cluster.client().timeout(ATTEMPT);
-        wait_for("the cluster to start", PATIENCE, POLL_INTERVAL, || {
+        wait_for("the cluster to start", TIMEOUT, POLL_INTERVAL, || {
             daemons.check().map(|()| reads_all(&options) && daemons.serves_redis())
         })?;
         Ok(daemons)
@@ -240,7 +240,7 @@ impl System for Daemons {
             counter(&all, "cluster.feature_level") == counter(&all, "node.feature_level_max")
                 && counter(&all, "storage.checkpointing") == 0
         };
-        wait_for("the cluster to come to rest", PATIENCE, Duration::ZERO, || {
+        wait_for("the cluster to come to rest", TIMEOUT, Duration::ZERO, || {
             pause(REST_POLL_INTERVAL);
             Ok(observe().is_ok_and(rests))
         })

@@ -16,7 +16,7 @@ use crate::process::{POLL_INTERVAL, Process, installed, temp_dir_in, wait_for};
 use crate::{Fallible, client};
 
 /// The timeout of the start, and of the replicas' catching up.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The order of the fields ends the processes before their directory is removed.
 pub(crate) struct Valkey {
@@ -44,7 +44,7 @@ impl Valkey {
         let dir = temp_dir_in(&setup.dir)?;
         let mut valkey = Self { name, program, setup, port, processes: Vec::new(), dir };
         (0..valkey.setup.servers).try_for_each(|_| valkey.add_server(durable))?;
-        wait_for(&format!("{product} on port {port}"), PATIENCE, POLL_INTERVAL, || {
+        wait_for(&format!("{product} on port {port}"), TIMEOUT, POLL_INTERVAL, || {
             valkey.check().map(|()| valkey.await_rest().is_ok())
         })?;
         Ok(valkey)
@@ -127,7 +127,7 @@ impl System for Valkey {
         let connection = &mut client::connect(self.address(0))?;
         // WAIT covers only the writes up to its own connection's last one.
         cmd("SET").arg("ready").arg(0).exec(connection)?;
-        let current: usize = cmd("WAIT").arg(replicas).arg(PATIENCE.as_millis() as u64).query(connection)?;
+        let current: usize = cmd("WAIT").arg(replicas).arg(TIMEOUT.as_millis() as u64).query(connection)?;
         if current < replicas {
             return Err(format!("{}: only {current} of {replicas} replicas have caught up", self.name).into());
         }

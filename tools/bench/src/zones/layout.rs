@@ -20,7 +20,7 @@ use crate::variants::{Partitions, Variant};
 const FIRST_PORT: u16 = 7000;
 /// Ports per layout.
 const PORTS: u16 = 10;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The distance of the third zone, in a system whose first zone has the clients and is preferred.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl Layout {
 
     fn configure(&self, daemons: &Daemons) -> Fallible<()> {
         let ctl = |command: &str| {
-            let line = format!("--timeout {} {command}", PATIENCE.as_secs());
+            let line = format!("--timeout {} {command}", TIMEOUT.as_secs());
             daemons.ctl(&Vec::from_iter(line.split(' ')))
         };
         ctl("wait --ready")?;
@@ -121,7 +121,7 @@ impl Layout {
                     .as_array()
                     .is_some_and(|nodes| nodes.iter().all(|node| node["zone"] == "z0" || node["leads"] == 0))
             };
-            wait_for("the leaders to move to the preferred zone", PATIENCE, POLL_INTERVAL, || {
+            wait_for("the leaders to move to the preferred zone", TIMEOUT, POLL_INTERVAL, || {
                 Ok(ctl("--json status").is_ok_and(has_moved))
             })?;
         }

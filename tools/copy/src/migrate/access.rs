@@ -15,7 +15,7 @@ use crate::context::{Context, say};
 use crate::failure::Failure;
 
 /// How long a lost server may stay away without `--timeout`. That covers a restart or a failover.
-const DEFAULT_PATIENCE: Duration = Duration::from_secs(60);
+const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The settings that all connections share.
 pub(super) struct Access {
@@ -32,7 +32,7 @@ pub(super) struct Access {
     pub(super) rights: String,
     pub(super) timeout: Duration,
     /// How long to try to reconnect.
-    pub(super) patience: Duration,
+    pub(super) retry_timeout: Duration,
 }
 
 impl Access {
@@ -55,7 +55,7 @@ impl Access {
             say(&format!("warning: ignoring these options of the URL: {names}"));
         }
         let timeout = context.timeout;
-        let patience = context.limit.unwrap_or(DEFAULT_PATIENCE);
+        let retry_timeout = context.limit.unwrap_or(DEFAULT_RETRY_TIMEOUT);
         let database = asked.number.or(url.database);
         Ok(Self {
             direction,
@@ -66,7 +66,7 @@ impl Access {
             logins,
             rights: direction.rights().to_owned(),
             timeout,
-            patience,
+            retry_timeout,
         })
     }
 }

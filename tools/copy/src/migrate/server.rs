@@ -283,8 +283,8 @@ impl Server {
             };
             // Loading takes as long as the data is large.
             let is_loading = error.code() == Some("LOADING");
-            let patience = Limit::of(endpoint.access.patience);
-            let limit = limit.insert(limit.filter(|_| !is_loading).unwrap_or(patience));
+            let retry_timeout = Limit::of(endpoint.access.retry_timeout);
+            let limit = limit.insert(limit.filter(|_| !is_loading).unwrap_or(retry_timeout));
             if !endpoint.is_transient(&error) || limit.left().is_zero() {
                 endpoint.was_lost.set(endpoint.is_transient(&error));
                 return Err(endpoint.failure(&error));

@@ -81,14 +81,15 @@ impl Source {
         replica.map_or(Ok(()), |(it, _)| Err(it.refusal("it is a replica. For --follow, name the primary")))
     }
 
-    /// Finds the primaries anew and subscribes on them. `patience` is that of [`Topology::reopen`].
+    /// Finds the primaries anew and subscribes on them. `retry_timeout` is that of [`Topology::reopen`].
     pub(super) fn reopen(
         &self,
         prefix: &[u8],
         database: Option<Database>,
-        patience: Duration,
+        retry_timeout: Duration,
     ) -> Result<Self, Failure> {
-        let source = self.topology.reopen(patience, |topology| Self::open(topology, prefix, database))?;
+        let source =
+            self.topology.reopen(retry_timeout, |topology| Self::open(topology, prefix, database))?;
         source.check_primaries()?;
         self.check_losses(&source).map(|()| source)
     }

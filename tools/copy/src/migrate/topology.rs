@@ -21,7 +21,7 @@ use crate::failure::{Exit, Failure};
 use crate::signals::has_stop_signal;
 
 /// How long a Redis Cluster may take to come to rest before the first pass. Its nodes agree within a few pings.
-const FIRST_PATIENCE: Duration = Duration::from_secs(10);
+const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two attempts to find the primaries again.
 const REOPEN_PERIOD: Duration = Duration::from_millis(250);
 /// How long a Redis Cluster must stay as it is after a change. A resharding pauses more briefly between two slots.
@@ -53,7 +53,7 @@ impl Topology {
     pub(super) fn open(remote: Remote) -> Result<Self, Failure> {
         let mut topology = Self::sample(remote.into())?;
         match topology.check_slots() {
-            Err(_) if topology.change.is_some() => topology.reopen(FIRST_PATIENCE, Ok),
+            Err(_) if topology.change.is_some() => topology.reopen(FIRST_TIMEOUT, Ok),
             result => result.map(|()| topology),
         }
     }
@@ -73,20 +73,20 @@ impl Topology {
         })
     }
 
-    /// Finds the primaries anew, until they are at rest and `attach` succeeds. `patience` limits the wait for a restart,
-    /// a failover, or the next step of a resharding.
+    /// Finds the primaries anew, until they are at rest and `attach` succeeds. `retry_timeout` limits the wait for a
+    /// restart, a failover, or the next step of a resharding.
     pub(super) fn reopen<T>(
         &self,
-        patience: Duration,
+        retry_timeout: Duration,
         mut attach: impl FnMut(Self) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let mut limit = Limit::of(patience);
+        let mut limit = Limit::of(retry_timeout);
         let mut known = Rc::clone(&self.remote);
         let mut has_waited = false;
         loop {
             let found = known.reopen().and_then(|remote| {
                 if !remote.has_layout_of(&known) {
-                    limit = Limit::of(patience);
+                    limit = Limit::of(retry_timeout);
                 }
                 known = remote.into();
                 self.successor(Rc::clone(&known))

@@ -21,7 +21,7 @@ use follow::{Follower, Source, Update};
 /// The polling interval of `--follow`, short enough to feel immediate.
 const PERIOD: Duration = Duration::from_millis(200);
 /// The timeout of each request with `--follow`: many round trips.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the event log and, with `--follow`, keeps printing new events.
 ///
@@ -49,7 +49,7 @@ pub(crate) fn events(asked: &Events, context: &Context) -> Result<Exit, Failure>
         if !asked.follow || stop.load(Ordering::Relaxed) || !output::is_read_for(PERIOD) {
             return Ok(Exit::Done);
         }
-        source.connection.set_timeout(context.timeout.min(PATIENCE));
+        source.connection.set_timeout(context.timeout.min(TIMEOUT));
     }
 }
 

@@ -103,7 +103,7 @@ fn pre_stop(
     replicas: u32,
     context: &Context,
 ) -> Result<(), Failure> {
-    let mut patience = Limit::of(SILENCE_MAX);
+    let mut timeout = Limit::of(SILENCE_MAX);
     let mut log = Log::default();
     let mut restart = Restart::default();
     loop {
@@ -122,13 +122,13 @@ fn pre_stop(
         });
         match may_stop {
             Ok(true) => return Ok(()),
-            Ok(false) => patience = Limit::of(SILENCE_MAX),
+            Ok(false) => timeout = Limit::of(SILENCE_MAX),
             // The release was uninstalled, along with the StatefulSet and this pod's rights.
             Err(failure) if failure.exit == Exit::Refused => {
                 say(&failure.message);
                 return Ok(());
             }
-            Err(failure) if patience.left().is_zero() => {
+            Err(failure) if timeout.left().is_zero() => {
                 return Err(failure.prefixed("stopping without a drain"));
             }
             Err(failure) => log.problem(Err(failure)),

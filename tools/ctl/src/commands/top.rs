@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 
 /// How long a node may take for one answer, unless `--timeout` is given.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Prints the rankings, and what is missing from them.
 ///
@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// If no daemon answers, or the key may not read.
 pub(crate) fn top(asked: &Top, context: &Context) -> Result<Exit, Failure> {
     let (mut connection, view) = connect(context)?;
-    connection.set_timeout(context.limit.unwrap_or(PATIENCE));
+    connection.set_timeout(context.limit.unwrap_or(TIMEOUT));
     let gathered = gather::gather(&mut connection, &view).map_err(|error| context.failure(&error, false))?;
     let rankings = rankings::rank(&gathered, asked.limit);
     context.print(&show::text(&rankings, &gathered), &show::json(&rankings, &gathered))?;

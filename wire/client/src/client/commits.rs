@@ -277,10 +277,10 @@ impl Client {
 
     fn send_large_step(&mut self, now: Instant, step: LargeStep) {
         let parent = step.parent;
-        let patience =
-            parent.and_then(|key| self.ops.get_mut(key)?.run()).map_or(RENEWAL_PERIOD, |run| run.patience);
+        let timeout =
+            parent.and_then(|key| self.ops.get_mut(key)?.run()).map_or(RENEWAL_PERIOD, |run| run.timeout);
         let bound = self.map().map(|map| Bound::any_history(map.cluster));
-        let key = self.ops.insert(Op::unrouted(Work::LargeStep(step), now + patience, bound));
+        let key = self.ops.insert(Op::unrouted(Work::LargeStep(step), now + timeout, bound));
         match parent.and_then(|parent| self.ops.get_mut(parent)?.run()) {
             Some(run) => run.note_sent(key),
             None => self.finishes.in_flight += 1,

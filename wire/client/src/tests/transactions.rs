@@ -388,7 +388,7 @@ fn a_transaction_aborted_by_recovery_is_retried_with_a_longer_lock_timeout() {
     sim.release(0);
     assert_eq!(verdict(sim.end(op)), numbers(1, 2));
     let prepares = sim.daemons[0].seen.iter().filter_map(|request| match call_of(request)? {
-        Call::Prepare { id, patience_ms, .. } => Some((id.seq, patience_ms / 1000)),
+        Call::Prepare { id, timeout_ms, .. } => Some((id.seq, timeout_ms / 1000)),
         _ => None,
     });
     assert_eq!((prepares.collect::<Vec<_>>(), sim.locks()), (vec![(1, 1), (2, 2)], 0));

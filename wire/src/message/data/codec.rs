@@ -193,7 +193,7 @@ impl Call {
 
 tagged!(Call {
     16 => Execute { session: Plain, seq: Counter, ack_below: Counter, transaction: Plain, remote: PER_KEY },
-    17 => Prepare { id: Plain, patience_ms: Amount, growth: Amount, keys: PER_KEY },
+    17 => Prepare { id: Plain, timeout_ms: Amount, growth: Amount, keys: PER_KEY },
     18 => Finish { id: Plain, updates: PER_KEY, unchanged: Many::of(KEYS_MAX, 1, KEY) },
     19 => Recover { id: Plain },
     20 => Subscribe { slots: Plain, pattern: Plain, from: Maybe(Plain) },

@@ -247,7 +247,7 @@ fn compaction_keeps_bounded_tail_for_lagging_follower() {
     assert!(kept(&solo) >= 30, "a lagging follower's entries are kept");
     run(&mut solo, false, 100);
     assert_eq!(kept(&solo) * weight, 5000, "the tail is capped at tail_lagging");
-    solo.wait(limits.patience * 2);
+    solo.wait(limits.timeout * 2);
     run(&mut solo, false, 20);
     assert_eq!(kept(&solo) * weight, 1000, "no extra tail is kept for a silent follower");
 }
@@ -284,7 +284,7 @@ fn follower_behind_compaction_gets_snapshot_then_remaining_entries() {
     let said = fresh.hear(2, accepted(MINE, 3));
     assert_eq!(said, [(vec![2], accept(MINE, &[1, 2, 3, 4, 5], 3, 5))]);
     fresh.hear(2, accepted(MINE, 5));
-    fresh.wait(limits.patience);
+    fresh.wait(limits.timeout);
     assert!(fresh.other.contains(&Output::Thaw { snapshot: id }), "an unused snapshot is released");
     assert_eq!(frozen(&fresh), 1, "only one snapshot is taken");
     assert_eq!(frozen(&solo), 0);

@@ -31,7 +31,7 @@ pub(super) fn tiny() -> Limits {
         tail_lagging: entries(10),
         tail_transfer: entries(20),
         stage: entries(100),
-        patience: Duration::from_secs(2),
+        timeout: Duration::from_secs(2),
         ..Limits::default()
     }
 }

@@ -207,10 +207,10 @@ fn node_outside_the_founders_bootstraps_only_once_its_address_is_among_them() {
     let mut peer = Config { name: "peer".to_owned(), advertise: founder, ..config.clone() };
     peer.bootstrap_delay = Duration::MAX;
     outsider.on_introduce(Instant::ZERO, NodeId([2; 16]), founder, &start(&peer, 2).introduction());
-    outsider.handle_timeout(Instant::ZERO + PATIENCE);
+    outsider.handle_timeout(Instant::ZERO + TIMEOUT);
     assert_eq!(outsider.phase, Phase::Seeking);
     assert!(outsider.waits_for().contains("10.0.0.2:7400, is not among the founders"));
-    assert!(outsider.set_founders(Instant::ZERO + PATIENCE, &[other]));
+    assert!(outsider.set_founders(Instant::ZERO + TIMEOUT, &[other]));
     assert!(matches!(outsider.phase, Phase::Member { .. }));
 }
 

@@ -59,7 +59,7 @@ fn transaction_id(seq: u64) -> TransactionId {
 }
 
 fn prepare(seq: u64, names: &str) -> Call {
-    Call::Prepare { id: transaction_id(seq), patience_ms: 30_000, growth: 0, keys: wanted(names) }
+    Call::Prepare { id: transaction_id(seq), timeout_ms: 30_000, growth: 0, keys: wanted(names) }
 }
 
 fn finish(seq: u64, names: &str) -> Call {

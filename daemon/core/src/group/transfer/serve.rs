@@ -15,7 +15,7 @@ use crate::store::Chunk;
 /// Maximum queued requests, enough for several learners. Dropped requests are retried.
 const PULLS_LIMIT: usize = 256;
 /// A follower releases a shared snapshot after this long without a request, as the leader does.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request for a part.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,6 +168,6 @@ impl Serving {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.frozen?.helps.map(|used| used + PATIENCE)
+        self.frozen?.helps.map(|used| used + TIMEOUT)
     }
 }

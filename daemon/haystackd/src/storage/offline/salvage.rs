@@ -347,7 +347,7 @@ mod tests {
             let session = SessionId { group: GroupId(2), index: LogIndex(0) };
             let prepare = Call::Prepare {
                 id: TransactionId { session, seq: 1, home: slot_of(&keys[1]) },
-                patience_ms: 1000,
+                timeout_ms: 1000,
                 growth: 100,
                 keys: vec![Wanted { key: keys[0].clone(), needs_value: true }],
             };

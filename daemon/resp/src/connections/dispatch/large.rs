@@ -191,7 +191,7 @@ impl Connection {
         let left_at = if self.life.is_abandoned() || self.session.library.awaits_replies {
             shared.now
         } else {
-            self.arrival.patience_end()
+            self.arrival.timeout_at()
         };
         let at = (self.life.has_closed() || self.life.is_abandoned())
             .then_some(left_at)

@@ -77,8 +77,8 @@ impl Gateway {
     #[cold]
     pub(super) fn run_surveys(&mut self, now: Instant) {
         let nodes = self.shared.cluster.surveyed_nodes(&self.shared.backend);
-        let patience = self.shared.config.timeout / TIMEOUT_SHARE;
-        while let Some((ids, total)) = self.shared.surveys.poll(&mut self.shared.backend, &nodes, patience) {
+        let timeout = self.shared.config.timeout / TIMEOUT_SHARE;
+        while let Some((ids, total)) = self.shared.surveys.poll(&mut self.shared.backend, &nodes, timeout) {
             // The callers of a round share its reply, except that only administrators see other users' clients.
             let mut replies = [None, None];
             let have_all_answered = total.as_ref().is_some_and(|it| it.silent == 0);

@@ -84,7 +84,7 @@ impl Arrival {
     }
 
     /// Until when a client that has closed its connection may still expect its commands to run.
-    pub(crate) fn patience_end(&self) -> Instant {
+    pub(crate) fn timeout_at(&self) -> Instant {
         self.sent_at + CLIENT_TIMEOUT_MIN
     }
 

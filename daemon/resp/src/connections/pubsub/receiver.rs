@@ -75,7 +75,7 @@ pub(crate) struct PubSub {
     messages_until: Instant,
     roster_until: Instant,
     /// How long a `SUBSCRIBE` waits for the mailboxes of other databases.
-    patience: Duration,
+    start_timeout: Duration,
     waiters: Vec<Waiter>,
     /// The connections whose output is [held](Self::hold_output), each with its announcement and its deadline.
     held: VecDeque<(ConnectionId, u64, Instant)>,
@@ -98,7 +98,7 @@ impl PubSub {
             setting: Setting { due: reads_setting.then_some(now) },
             messages_until: Instant::ZERO,
             roster_until: Instant::ZERO,
-            patience: timeout / 2,
+            start_timeout: timeout / 2,
             waiters: Vec::new(),
             held: VecDeque::new(),
             departed: VecDeque::new(),
@@ -174,7 +174,7 @@ impl PubSub {
         let has_roster = self.roster.complete_at.is_some_and(|at| at <= now);
         match gate {
             Gate::Subscribe(database) => {
-                self.messages.covers(*database) && !self.is_starting(now, self.patience)
+                self.messages.covers(*database) && !self.is_starting(now, self.start_timeout)
             }
             Gate::Count(sequence) => has_roster && self.roster.has_echoed(*sequence),
             Gate::Publish => {

@@ -16,7 +16,7 @@ use crate::execution::snapshot::{Mode, Round, Wants};
 use crate::execution::unit::{Kind, Method, Name, Route, Unit};
 
 /// How much longer than usual a unit waits for its anchor to answer, before it runs here instead.
-const ANCHOR_PATIENCE: Duration = Duration::from_millis(200);
+const ANCHOR_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Why a unit is being routed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,9 +167,9 @@ impl Executor {
     }
 
     fn probe(&mut self, backend: &mut Backend, unit: Unit, probed: Probed, keys: Vec<Bytes>) {
-        let patience = ANCHOR_PATIENCE + backend.client.answer_time().smoothed() * 4;
+        let timeout = ANCHOR_TIMEOUT + backend.client.answer_time().smoothed() * 4;
         let deadline = match probed {
-            Probed::Anchor => unit.deadline.min(backend.now + patience).into(),
+            Probed::Anchor => unit.deadline.min(backend.now + timeout).into(),
             Probed::Keys => Deadline::new(backend.now, unit.deadline, unit.is_pipeline()),
         };
         let reader = Reader::Probe(unit.owner, self.next_id());

@@ -53,10 +53,10 @@ impl Turn {
     }
 
     /// Whether a renewable turn may be part of a deadlock.
-    pub(super) fn has_stalled(&mut self, now: Instant, is_reading: bool, patience: Duration) -> bool {
+    pub(super) fn has_stalled(&mut self, now: Instant, is_reading: bool, timeout: Duration) -> bool {
         let is_waiting = is_reading && self.is_held() && !self.granted.is_empty();
         self.silent_since = self.silent_since.or(Some(now)).filter(|_| is_waiting);
-        self.silent_since.is_some_and(|since| since + patience <= now)
+        self.silent_since.is_some_and(|since| since + timeout <= now)
     }
 
     /// Renews a renewable turn if that is due. A turn outlasts several lost renewals.

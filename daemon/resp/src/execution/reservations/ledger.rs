@@ -14,7 +14,7 @@ pub(super) const STALL_MAX: Duration = Duration::from_secs(6);
 /// A wait ends after this time in any case.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Slow clients are closed for a holder that has waited this long.
-pub(super) const PATIENCE: Duration = Duration::from_millis(500);
+pub(super) const URGENT_AFTER: Duration = Duration::from_millis(500);
 /// A request fails only for a deadlock that has lasted this long, since other uses may free memory too.
 const DEADLOCK_TIME: Duration = Duration::from_secs(1);
 /// A holder is *modest* up to this size, which covers one read and a few MiB, or up to this part of the memory.
@@ -238,7 +238,7 @@ impl Ledger {
         waiter.progress_at = waiter.progress_at.filter(|_| !awaits_commit);
         let waited = now.saturating_since(*waiter.since.get_or_insert(now));
         let stalled = now.saturating_since(*waiter.progress_at.get_or_insert(now));
-        waiter.is_urgent = waited >= PATIENCE;
+        waiter.is_urgent = waited >= URGENT_AFTER;
         if stalled >= STALL_MAX || waited >= WAIT_MAX {
             return Wait::Ends;
         }

@@ -3,7 +3,7 @@
 use haystack_memory::{Share, Use};
 use haystack_wire::rng::Rng;
 
-use super::ledger::{PATIENCE, STALL_MAX, WAIT_MAX};
+use super::ledger::{STALL_MAX, URGENT_AFTER, WAIT_MAX};
 use super::*;
 
 const MIB: usize = 1 << 20;
@@ -155,7 +155,7 @@ fn slow_clients_keep_their_memory_until_a_waiter_or_a_deficit_needs_it() {
     assert!(!waiter.try_set(50 * MIB));
     waiter.review(Instant::ZERO);
     assert_eq!(reclaim(), 0);
-    waiter.review(Instant::ZERO + PATIENCE);
+    waiter.review(Instant::ZERO + URGENT_AFTER);
     assert_eq!(reclaim(), 30 * MIB);
     drop(waiter);
     assert_eq!(reclaim(), 0);

@@ -88,7 +88,7 @@ impl Log {
         }
         let names: Vec<Bytes> = transaction.keys().map(|(key, _)| key.clone()).collect();
         let keys = names.iter().map(|key| Wanted { key: key.clone(), needs_value: true }).collect();
-        let prepared = self.ask(time, &Call::Prepare { id: FOREIGN, patience_ms: 1000, growth: 0, keys });
+        let prepared = self.ask(time, &Call::Prepare { id: FOREIGN, timeout_ms: 1000, growth: 0, keys });
         let Response::Prepared(locks) = prepared else { panic!("{prepared:?}") };
         let remote = names.iter().cloned().zip(locks).map(|(key, locked)| Remote { key, locked }).collect();
         let mut home = Self::new();

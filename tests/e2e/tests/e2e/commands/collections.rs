@@ -225,7 +225,7 @@ fn data_commands_name_collections_and_keep_databases_apart() {
     let (read, _) = run(&cluster, "txn --db 1", r#"{"then":[{"op":"get","key":"user"}]}"#, 0);
     assert!(read.contains(r#""type":"hash""#), "{read}");
 
-    let client = BlockingClient::connect(cluster.client().timeout(PATIENCE)).unwrap();
+    let client = BlockingClient::connect(cluster.client().timeout(TIMEOUT)).unwrap();
     let listed: Vec<_> = client.list("").collect();
     assert!(matches!(&listed[..], [Ok(_), Err(ClientError::Collection { key, .. })] if key == "log"));
     let typed = client.list_with(ListOptions::prefix("q").with_collections()).next();

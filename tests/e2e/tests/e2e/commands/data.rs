@@ -83,9 +83,9 @@ fn an_interrupted_prefix_delete_says_how_many_keys_are_gone() {
     let cluster = &cluster();
     let keys: String = (0..30_000).map(|n| format!("k{n}\n")).collect();
     run(cluster, "load -", keys, 0);
-    let mut watch = BlockingClient::connect(cluster.client().timeout(PATIENCE)).unwrap().watch("k0").unwrap();
+    let mut watch = BlockingClient::connect(cluster.client().timeout(TIMEOUT)).unwrap().watch("k0").unwrap();
     let delete = spawn(&mut command(cluster, "delete --prefix k"));
-    watch.next_timeout(PATIENCE).unwrap().unwrap();
+    watch.next_timeout(TIMEOUT).unwrap().unwrap();
     delete.signal(Signal::INT);
     let out = delete.out.rest();
     let said = delete.err.rest();

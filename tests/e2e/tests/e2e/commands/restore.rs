@@ -97,7 +97,7 @@ fn a_prefix_restore_loses_no_concurrent_write_and_survives_the_death_of_a_node()
     fill(&cluster, KEYS, "old");
     let file = backup(&cluster);
     ok(&cluster, "delete --prefix app/");
-    let client = BlockingClient::connect(cluster.client().timeout(PATIENCE)).unwrap();
+    let client = BlockingClient::connect(cluster.client().timeout(TIMEOUT)).unwrap();
 
     let mut restore = spawn(&mut command(&cluster, "restore - --prefix app/ --json"));
     restore.child.stdin.take().unwrap().write_all(&file).unwrap();
@@ -146,8 +146,8 @@ fn a_prefix_restore_that_meets_a_limit_reports_exact_counts_and_can_be_repeated(
 #[test]
 fn a_restored_lock_does_not_revive_the_fence_of_its_former_holder() {
     let cluster = &cluster();
-    let client = BlockingClient::connect(cluster.client().timeout(PATIENCE)).unwrap();
-    let lock = client.lock("app/lock", LockOptions::new().ttl(10 * PATIENCE)).unwrap();
+    let client = BlockingClient::connect(cluster.client().timeout(TIMEOUT)).unwrap();
+    let lock = client.lock("app/lock", LockOptions::new().ttl(10 * TIMEOUT)).unwrap();
     let write = Txn::new().when(lock.fence()).then(Op::put("report", "stale"));
     let file = &backup(cluster);
     assert!(client.txn(write.clone()).unwrap().succeeded);

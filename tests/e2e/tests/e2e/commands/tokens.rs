@@ -10,7 +10,7 @@ use super::*;
 /// of them.
 #[track_caller]
 fn assert_above(cluster: &Cluster, last: &mut u64) {
-    let client = BlockingClient::connect(cluster.client().timeout(PATIENCE)).unwrap();
+    let client = BlockingClient::connect(cluster.client().timeout(TIMEOUT)).unwrap();
     let mut issued: Vec<u64> = (0..20).map(|n| client.put(format!("k{n}"), "v").unwrap().index.0).collect();
     issued.push(ok(cluster, "lock job -- printenv HAYSTACK_FENCING_TOKEN").trim().parse().unwrap());
     assert!(issued.iter().all(|number| number > last), "{issued:?} after {last}");

@@ -10,7 +10,7 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use haystack_e2e::process::{self, PATIENCE, Process, kill};
+use haystack_e2e::process::{self, Process, TIMEOUT, kill};
 
 const RUN: &str = "exec \"$HAYSTACKD\" run --config h.toml";
 const SINGLE_NODE: &str = "founders = [\"127.0.0.1\"]";
@@ -122,7 +122,7 @@ fn hung_lookup(dir: &TempDir) -> File {
         fs::remove_file(path).unwrap();
         sender.send(fifo)
     });
-    receiver.recv_timeout(PATIENCE).unwrap()
+    receiver.recv_timeout(TIMEOUT).unwrap()
 }
 
 #[test]

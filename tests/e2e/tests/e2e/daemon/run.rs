@@ -5,7 +5,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
 
-use haystack_e2e::process::{PATIENCE, Process, haystackd, outcome};
+use haystack_e2e::process::{Process, TIMEOUT, haystackd, outcome};
 use haystack_e2e::{Place, binary, ports};
 use rustix::process::Signal;
 
@@ -86,7 +86,7 @@ fn daemon_notifies_systemd_of_ready_and_stopping_and_exits_with_0() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
-    systemd.set_read_timeout(Some(PATIENCE)).unwrap();
+    systemd.set_read_timeout(Some(TIMEOUT)).unwrap();
     let heard = |mark: &str| {
         let mut buf = [0; 1024];
         while let Ok(len) = systemd.recv(&mut buf) {
@@ -204,7 +204,7 @@ fn idle_daemon_keeps_resetting_the_systemd_watchdog() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
-    systemd.set_read_timeout(Some(PATIENCE)).unwrap();
+    systemd.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut command = haystackd(&args(&alone(ports::reserve(), dir.path())));
     let _daemon = Process::start(command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "200000"));
     let mut fed = 0;

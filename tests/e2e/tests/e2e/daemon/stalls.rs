@@ -11,7 +11,7 @@ use haystack_e2e::ports;
 use rustix::fs::{CWD, Mode, mkfifoat};
 
 use super::run::{alone, args, member};
-use haystack_e2e::process::{PATIENCE, Process, haystackd};
+use haystack_e2e::process::{Process, TIMEOUT, haystackd};
 
 /// Returns a stream with a full buffer, and its reading end. Writes block while the reading end stays open and unread.
 fn full_stream() -> (OwnedFd, UnixStream) {
@@ -29,7 +29,7 @@ fn stall_disk(state: &Path) {
 
 fn notify_socket(command: &mut Command, dir: &Path) -> UnixDatagram {
     let systemd = UnixDatagram::bind(dir.join("notify")).unwrap();
-    systemd.set_read_timeout(Some(PATIENCE)).unwrap();
+    systemd.set_read_timeout(Some(TIMEOUT)).unwrap();
     command.env("NOTIFY_SOCKET", dir.join("notify"));
     systemd
 }
@@ -49,7 +49,7 @@ fn metrics_addr(command: &mut Command) -> String {
 
 fn assert_healthy(addr: &str) {
     let mut stream = TcpStream::connect(addr).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"GET /healthz HTTP/1.1\r\n\r\n").unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();

@@ -11,7 +11,7 @@ use haystack_client::{
 use haystack_e2e::operations::spread_keys;
 use haystack_e2e::text;
 
-use super::{HOUR, Node, PATIENCE, next, value};
+use super::{HOUR, Node, TIMEOUT, next, value};
 
 #[test]
 fn a_time_to_live_is_set_changed_and_removed() {
@@ -180,7 +180,7 @@ fn a_lock_has_one_holder_and_passes_to_a_waiter() {
     assert!(passes(fence.clone()) && first.is_held() && !first.wait_lost(Duration::ZERO));
     assert!((HOUR / 2..HOUR).contains(&first.remaining()));
     let second = thread::scope(|scope| {
-        let waiter = scope.spawn(|| client.lock("l", options.clone().wait(PATIENCE)).unwrap());
+        let waiter = scope.spawn(|| client.lock("l", options.clone().wait(TIMEOUT)).unwrap());
         drop(first);
         waiter.join().unwrap()
     });
@@ -200,11 +200,11 @@ fn a_holder_learns_that_its_lock_is_lost() {
     let options = LockOptions::new().ttl(Duration::from_secs(2));
     let [taken, cut_off] = ["a", "b"].map(|name| client.lock(name, options.clone()).unwrap());
     client.put("a", "intruder").unwrap();
-    assert!(taken.wait_lost(PATIENCE) && !taken.is_held() && taken.remaining().is_zero());
+    assert!(taken.wait_lost(TIMEOUT) && !taken.is_held() && taken.remaining().is_zero());
     assert_eq!(taken.release(), Err(ClientError::LockLost));
 
     node.cluster.signal("n1", "STOP");
-    assert!(cut_off.wait_lost(PATIENCE));
+    assert!(cut_off.wait_lost(TIMEOUT));
     node.cluster.signal("n1", "CONT");
     assert_eq!(value(&client, "a").unwrap(), "intruder");
 }

@@ -12,7 +12,7 @@ use haystack_wire::Instant;
 use haystack_wire::message::data::{self, Action, Transaction};
 use haystack_wire::rng::Rng;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 
 const FLAGS: &[&str] = &["--partitions", "4"];
 
@@ -66,7 +66,7 @@ fn die_after(cluster: &Cluster, keys: &[String], datagrams: u64) -> bool {
     let mut client = Client::new(config, now(), Rng::from_u64(datagrams)).unwrap();
     let then = keys.iter().map(|key| data::Op { key: key.clone().into(), action: Action::Increment(1) });
     let transaction = Transaction { then: then.collect(), ..Transaction::default() };
-    client.submit(now(), Request::from(transaction), now() + PATIENCE).unwrap();
+    client.submit(now(), Request::from(transaction), now() + TIMEOUT).unwrap();
     let mut inbound = vec![0; 65_536];
     let mut outbound = Vec::new();
     let mut sent = 0;
@@ -91,7 +91,7 @@ fn die_after(cluster: &Cluster, keys: &[String], datagrams: u64) -> bool {
 #[test]
 fn a_client_that_dies_at_any_step_of_a_transaction_leaves_no_key_locked() {
     let cluster = Cluster::found(1, &["--partitions=4", "--durable=false"]);
-    let client = BlockingClient::connect(cluster.client().timeout(PATIENCE)).unwrap();
+    let client = BlockingClient::connect(cluster.client().timeout(TIMEOUT)).unwrap();
     let mut rounds = Vec::new();
     for datagrams in 1.. {
         let keys = spread_keys(&format!("{datagrams}/"), 4);

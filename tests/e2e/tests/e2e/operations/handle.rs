@@ -9,7 +9,7 @@ use haystack_client::{
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{HOUR, Node, PATIENCE, value};
+use super::{HOUR, Node, TIMEOUT, value};
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(future)
@@ -18,7 +18,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 /// A client that has at most two calls in flight.
 async fn narrow(node: &Node) -> Client {
     let limits = Limits { operations: 2, ..Limits::default() };
-    Client::connect(node.cluster.client().timeout(PATIENCE).limits(limits)).await.unwrap()
+    Client::connect(node.cluster.client().timeout(TIMEOUT).limits(limits)).await.unwrap()
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn calls_beyond_the_in_flight_limit_queue_and_complete_despite_1000_open_watches
         values.sort_unstable();
         assert!(values.into_iter().eq(1..=50));
         client.put("go", "now").await.unwrap();
-        let events = timeout(PATIENCE, watchers.join_all()).await.unwrap();
+        let events = timeout(TIMEOUT, watchers.join_all()).await.unwrap();
         assert_eq!(events, vec![EventKind::Put("now".into()); 1000]);
     });
 }
@@ -87,7 +87,7 @@ fn dropped_futures_leave_no_lock_and_lose_no_event() {
         node.cluster.signal("n1", "CONT");
 
         let own = client.clone();
-        let options = options.wait(PATIENCE).label("second");
+        let options = options.wait(TIMEOUT).label("second");
         // Use `tokio::spawn` to check at compile time that the future is `Send`.
         let guard = tokio::spawn(async move { own.lock("l", options).await }).await.unwrap().unwrap();
         guard.release().await.unwrap();

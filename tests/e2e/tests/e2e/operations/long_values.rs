@@ -33,7 +33,7 @@ fn every_kind_of_read_returns_a_long_value_whole() {
     assert!(refusal.is_definite() && refusal.to_string().contains("16777216 bytes"), "{refusal}");
 
     let value = long(2 << 20, 3);
-    let mut connection = Connection::connect(node.cluster.client().timeout(PATIENCE)).unwrap();
+    let mut connection = Connection::connect(node.cluster.client().timeout(TIMEOUT)).unwrap();
     connection.put("k", &value).unwrap();
     assert!(connection.get_stale("k").unwrap().found.unwrap().value == value);
     assert!(client.list("k").next().unwrap().unwrap().value == value);
@@ -53,7 +53,7 @@ fn a_long_value_needs_the_same_rights_as_a_short_one() {
     let [reader, writer] = [(true, false), (false, true)].map(|(read, write)| {
         let key = node.cluster.client_key(Rights { read, write, admin: false });
         BlockingClient::connect(
-            node.cluster.client().keys(KeyRing::from_file_text(&key).unwrap()).timeout(PATIENCE),
+            node.cluster.client().keys(KeyRing::from_file_text(&key).unwrap()).timeout(TIMEOUT),
         )
         .unwrap()
     });

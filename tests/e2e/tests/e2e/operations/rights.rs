@@ -7,7 +7,7 @@ use haystack_e2e::operations::spread_keys;
 use haystack_e2e::text;
 use haystack_wire::keys::Rights;
 
-use super::{HOUR, Node, PATIENCE};
+use super::{HOUR, Node, TIMEOUT};
 
 type Attempt<'a> = &'a dyn Fn(&BlockingClient) -> Option<ClientError>;
 
@@ -47,7 +47,7 @@ fn each_operation_needs_exactly_its_rights() {
     for letters in ["r", "w", "a", "rw"] {
         let key = node.cluster.client_key(Rights::from_letters(letters).unwrap());
         let options = node.cluster.client().keys(KeyRing::from_file_text(&key).unwrap());
-        let client = BlockingClient::connect(options.timeout(PATIENCE)).unwrap();
+        let client = BlockingClient::connect(options.timeout(TIMEOUT)).unwrap();
         for (name, needed, attempt) in attempts {
             admin.txn(across(Op::put(low, "1"), Op::put_with_ttl(high, "1", HOUR))).unwrap();
             let before = state();

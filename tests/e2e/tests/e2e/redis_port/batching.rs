@@ -3,7 +3,7 @@
 use std::thread;
 
 use haystack_client::{BlockingClient, EventKind};
-use haystack_e2e::process::PATIENCE;
+use haystack_e2e::process::TIMEOUT;
 
 use super::raw::Raw;
 use super::{Store, TAGS};
@@ -18,7 +18,7 @@ fn pipeline(redis: &mut Raw, commands: &str) -> Vec<String> {
 fn a_watcher_gets_one_event_with_its_own_version_per_write() {
     let store = Store::start(&[]);
     let mut watch =
-        BlockingClient::connect(store.cluster.client().timeout(PATIENCE)).unwrap().watch("k").unwrap();
+        BlockingClient::connect(store.cluster.client().timeout(TIMEOUT)).unwrap().watch("k").unwrap();
     let unwatched = TAGS.map(|tag| format!("INCR {tag}\n")).concat().repeat(5);
     let script = "EVAL \"return redis.call('incr', KEYS[1])\" 1 k";
     pipeline(&mut store.raw(0), &format!("SET k 1\nSET k 2\n{unwatched}{script}\n{script}\nDEL k"));
@@ -31,7 +31,7 @@ fn a_watcher_gets_one_event_with_its_own_version_per_write() {
     let pipelined = (1..=4).map(|number| put(number.to_string())).chain([EventKind::Deleted]);
     let mut previous = None;
     for expected in pipelined.chain((1..=160).map(|len| put("x".repeat(len)))) {
-        let event = watch.next_timeout(PATIENCE).unwrap().unwrap();
+        let event = watch.next_timeout(TIMEOUT).unwrap().unwrap();
         assert_eq!(event.kind, expected);
         assert!(previous.replace(event.version) < Some(event.version));
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use haystack_client::{BlockingClient, ClientError, LockOptions};
 use haystack_e2e::cgroup::Cgroup;
-use haystack_e2e::process::PATIENCE;
+use haystack_e2e::process::TIMEOUT;
 use haystack_e2e::{metrics, text};
 use serde_json::json;
 
@@ -88,7 +88,7 @@ fn a_held_lock_outlasts_the_cache_that_covers_it() {
     let store = Store::start_with(1, &["--memory-limit", "16MiB"], |_| {});
     let redis = &mut store.raw(0);
     assert_eq!(redis.ask(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]), "+OK");
-    let client = BlockingClient::connect(store.cluster.client().timeout(PATIENCE)).unwrap();
+    let client = BlockingClient::connect(store.cluster.client().timeout(TIMEOUT)).unwrap();
     let options = LockOptions::new().label("migration").ttl(Duration::from_secs(3600)).no_wait();
     let _held = client.lock("lock", options.clone()).unwrap();
     assert_eq!(write(redis, "page:", 48, 100_000), [""; 0]);

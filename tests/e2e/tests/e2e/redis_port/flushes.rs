@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use haystack_client::{BlockingClient, ClientError, LockOptions};
-use haystack_e2e::process::PATIENCE;
+use haystack_e2e::process::TIMEOUT;
 
 use super::*;
 
@@ -11,7 +11,7 @@ use super::*;
 fn a_held_lock_outlasts_plain_and_scripted_flushes() {
     let store = Store::start_with(1, &[], |_| {});
     let redis = &mut store.raw(0);
-    let client = BlockingClient::connect(store.cluster.client().timeout(PATIENCE)).unwrap();
+    let client = BlockingClient::connect(store.cluster.client().timeout(TIMEOUT)).unwrap();
     let options = LockOptions::new().label("migration").ttl(Duration::from_secs(3600)).no_wait();
     let _held = client.lock("lock", options.clone()).unwrap();
     for flush in [&["FLUSHDB"][..], &["FLUSHALL"], &["EVAL", "return redis.call('flushall')", "0"]] {

@@ -1,7 +1,7 @@
 //! Ordinary requests near the limits, through restarts and backups: many keys, long times to live and large values.
 
 use haystack_client::{BlockingClient, EventKind};
-use haystack_e2e::process::PATIENCE;
+use haystack_e2e::process::TIMEOUT;
 use haystack_e2e::{Cluster, Timing, feed, text};
 
 use super::raw::{self, Raw, check, each, run};
@@ -43,12 +43,12 @@ fn check_bulk_commands(partitions: usize) {
     let (mut cluster, connect) = start_with(Timing::Default, partitions, &["--durable=true"]);
     let redis = &mut connect();
     let keys = each(BULK, "key#");
-    let client = BlockingClient::connect(cluster.client()).unwrap().with_timeout(PATIENCE);
+    let client = BlockingClient::connect(cluster.client()).unwrap().with_timeout(TIMEOUT);
     let mut watch = client.watch_prefix("key").unwrap();
     let set_many = format!("MULTI; MSET {}; {} EXEC", each(BULK, "key# 1"), each(BULK, "EXPIRE key# 900;"));
     check(redis, &set_many, &format!("*{} +OK{}", BULK + 1, " :1".repeat(BULK)));
     for _ in 0..BULK {
-        assert!(matches!(watch.next_timeout(PATIENCE).unwrap().unwrap().kind, EventKind::Put { .. }));
+        assert!(matches!(watch.next_timeout(TIMEOUT).unwrap().unwrap().kind, EventKind::Put { .. }));
     }
     drop((watch, client));
 

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, TcpStream};
 
 use haystack_e2e::poll;
-use haystack_e2e::process::PATIENCE;
+use haystack_e2e::process::TIMEOUT;
 pub(crate) use haystack_kit::redis::{
     Frame, ask, check, each, encode, escaped, fill, load, read, run, scan, send,
 };
@@ -14,7 +14,7 @@ pub(crate) type Raw = haystack_kit::redis::Raw<TcpStream>;
 pub(crate) fn open(addr: SocketAddr) -> Raw {
     let stream = poll("a Redis port", || TcpStream::connect(addr).ok());
     stream.set_nodelay(true).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.set_write_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(TIMEOUT)).unwrap();
     Raw::new(stream)
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{SocketAddr, TcpStream};
 
 use haystack_e2e::metrics::get;
-use haystack_e2e::process::PATIENCE;
+use haystack_e2e::process::TIMEOUT;
 use haystack_e2e::{Cluster, poll, ports};
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ const PASSWORD: &str = "a-password-for-this-test";
 /// A connection that the daemon has accepted, and the client's own address.
 fn connect(server: SocketAddr) -> (Raw, SocketAddr) {
     let stream = poll("a Redis port", || TcpStream::connect(server).ok());
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let own = stream.local_addr().unwrap();
     let mut redis = Raw::new(stream);
     // Even a refusal shows that the daemon has the connection.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use haystack_e2e::process::PATIENCE;
+use haystack_e2e::process::TIMEOUT;
 use haystack_e2e::{Cluster, binary, feed, ports, root, text};
 use serde_json::Value;
 
@@ -88,7 +88,7 @@ fn commands_print_the_described_fields_and_types() {
         lines.lines().for_each(|line| check_fields(&tables[name], "", &serde_json::from_str(line).unwrap()));
     };
     let run = |name: &str, command: &str, input: &str| {
-        let timeout = format!("--timeout={}", PATIENCE.as_secs());
+        let timeout = format!("--timeout={}", TIMEOUT.as_secs());
         let words = Vec::from_iter(["--json", &timeout].into_iter().chain(command.split_whitespace()));
         check(name, &text(&feed(cluster.ctl_command(&words).current_dir(&dir), input.as_bytes()).stdout));
     };

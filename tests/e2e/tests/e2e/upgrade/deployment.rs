@@ -6,7 +6,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
-use haystack_e2e::process::PATIENCE;
+use haystack_e2e::process::TIMEOUT;
 use haystack_e2e::{Cluster, binary, poll, ports, root};
 use haystack_wire::keys::new_cluster_key;
 use haystack_wire::level::Level;
@@ -80,7 +80,7 @@ impl Deployment {
     pub(super) fn try_connect(&self, name: &str) -> Option<Connection> {
         let client = redis::Client::open(format!("redis://{}", self.ports[name])).unwrap();
         let mut redis = client.get_connection().ok()?;
-        redis.set_read_timeout(Some(PATIENCE)).unwrap();
+        redis.set_read_timeout(Some(TIMEOUT)).unwrap();
         query::<u64>(&mut redis, "DBSIZE").is_ok().then_some(redis)
     }
 

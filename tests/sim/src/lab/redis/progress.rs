@@ -38,7 +38,7 @@ pub(super) async fn succeed(io: &mut Connection, commands: Vec<Command>) -> Resu
 
 async fn add_natively(io: &mut Io, amounts: &[(&str, i64)]) -> Check {
     let ops = amounts.iter().map(|(key, amount)| op(&(*key).to_owned().into(), Action::Increment(*amount)));
-    io.mix.patience = (1_500 * MILLIS, 1_500 * MILLIS);
+    io.mix.timeout = (1_500 * MILLIS, 1_500 * MILLIS);
     let outcome = io.run(Workload::Mixed, calls::all(ops)).await?;
     ensure!(outcome.then().is_some(), Progress, "the native transaction {amounts:?} ended in {outcome:?}");
     Ok(())

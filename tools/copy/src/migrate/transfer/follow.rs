@@ -60,7 +60,7 @@ pub(in super::super) struct Follower<'t, 'a> {
     transfer: &'t mut Transfer<'a>,
     source: Source,
     /// How long the source may stay away.
-    patience: Duration,
+    retry_timeout: Duration,
     guard: Guard,
     /// The latest audit of the guard.
     audit: Rest,
@@ -87,7 +87,7 @@ impl<'t, 'a> Follower<'t, 'a> {
         transfer: &'t mut Transfer<'a>,
         topology: Topology,
         asked: &Migration,
-        patience: Duration,
+        retry_timeout: Duration,
     ) -> Result<Self, Failure> {
         let cue = Cue::install()?;
         let source = Source::open(topology, transfer.prefix, transfer.database)?;
@@ -98,7 +98,7 @@ impl<'t, 'a> Follower<'t, 'a> {
         Ok(Self {
             transfer,
             source,
-            patience,
+            retry_timeout,
             guard,
             audit: Rest::after(now(), now()),
             cue,
@@ -153,7 +153,8 @@ impl<'t, 'a> Follower<'t, 'a> {
             self.transfer.writer.discard_drafts(&mut self.transfer.connection);
             // This accounts for the follower's own writes, in case the cluster drops its changes during the wait.
             self.guard.check(self.transfer)?;
-            self.source = self.source.reopen(self.transfer.prefix, self.transfer.database, self.patience)?;
+            self.source =
+                self.source.reopen(self.transfer.prefix, self.transfer.database, self.retry_timeout)?;
             self.transfer.report.start_over();
         }
     }

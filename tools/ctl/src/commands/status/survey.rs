@@ -74,8 +74,8 @@ pub(crate) fn survey(daemons: &mut impl Daemons, limit: Duration) -> Survey {
         let Some(address) = next(daemons, &found, &asked) else { break };
         asked.insert(address);
         let is_linked = daemons.connected().iter().any(|(_, linked)| *linked == address);
-        let patience = if is_linked { SECOND_OPINION } else { STRANGER };
-        match daemons.at(address, limit.left().min(patience)) {
+        let timeout = if is_linked { SECOND_OPINION } else { STRANGER };
+        match daemons.at(address, limit.left().min(timeout)) {
             Ok(status) if found.answers.iter().all(|(_, other)| other.node != status.node) => {
                 add(&mut found, daemons, Some(address), status);
             }

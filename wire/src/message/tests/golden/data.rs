@@ -74,7 +74,7 @@ fn calls() -> Vec<(Call, &'static str)> {
     borrowed(vec![
         execute(),
         (
-            Call::Prepare { id: ID, patience_ms: 1000, growth: 3, keys: wanted() },
+            Call::Prepare { id: ID, timeout_ms: 1000, growth: 3, keys: wanted() },
             "11 05 40c8 07 0102 43e8 03 01 01 'k' 01".to_owned(),
         ),
         (

@@ -82,7 +82,7 @@ fn a_draining_commit_may_use_half_of_the_overdraft() {
             is_ceiling_close: false,
         }));
         let prepare =
-            Call::Prepare { id: transaction_id(1), patience_ms: 1000, growth: 4096, keys: wanted("b") };
+            Call::Prepare { id: transaction_id(1), timeout_ms: 1000, growth: 4096, keys: wanted("b") };
         for call in [push(&leader, 1, 0..1), prepare] {
             assert_eq!(leader.commit(options, &call), refusal);
         }

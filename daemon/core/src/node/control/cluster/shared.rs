@@ -61,7 +61,7 @@ use crate::node::types::Event;
 
 /// How long a node with a map waits to hear from a majority of the directory, before it serves with the newest version that
 /// it could reach.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// After this time without an answer, the node asks the next peer that has a newer version.
 const PULL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -226,7 +226,7 @@ impl SharedCopy {
         let answers = replicas
             .iter()
             .filter(|node| **node == self.me || self.peers.get(node).is_some_and(has_answered));
-        2 * answers.count() > replicas.len() || cx.now >= *self.first_map_at.get_or_insert(cx.now) + PATIENCE
+        2 * answers.count() > replicas.len() || cx.now >= *self.first_map_at.get_or_insert(cx.now) + TIMEOUT
     }
 }
 

@@ -32,7 +32,7 @@ struct Busy {
     sim: Cluster,
     is_over: Rc<Cell<bool>>,
     /// The timeout of each request of a backup.
-    patience: u64,
+    timeout: u64,
 }
 
 impl Busy {
@@ -70,13 +70,13 @@ impl Busy {
         });
         // The clients open their sessions, and the failure detectors adapt to the distance.
         sim.pass(40 * round_trip + 50 * MILLIS)?;
-        Ok(Self { sim, is_over, patience: 10 * SECONDS })
+        Ok(Self { sim, is_over, timeout: 10 * SECONDS })
     }
 
     fn begin_backup(&mut self, gate: Rc<RefCell<Gate>>) {
-        let patience = self.patience;
+        let timeout = self.timeout;
         spawn(&mut self.sim, 1, |mut io| async move {
-            io.mix.patience = (patience, patience);
+            io.mix.timeout = (timeout, timeout);
             assert_eq!(backups::take(&mut io, 16 << 10, 0, gate).await?, Ok(()));
             Ok(())
         });
@@ -154,7 +154,7 @@ fn backup_survives_a_failover_during_its_hold() -> Check {
 #[test]
 fn backup_finishes_although_every_hold_or_release_is_late() -> Check {
     for step in [Step::Hold, Step::Release] {
-        let mut busy = Busy { patience: 700 * MILLIS, ..Busy::start(20 * MILLIS)? };
+        let mut busy = Busy { timeout: 700 * MILLIS, ..Busy::start(20 * MILLIS)? };
         let gate = Rc::new(RefCell::new(Gate::default()));
         busy.begin_backup(Rc::clone(&gate));
         let mut attempts = 0;

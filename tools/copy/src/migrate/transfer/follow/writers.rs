@@ -8,7 +8,7 @@ use crate::clock::{Limit, pause};
 use crate::failure::{Exit, Failure};
 
 /// How long the clients may take to disconnect if no operator can be asked. The applications are down meanwhile.
-const UNATTENDED_PATIENCE: Duration = Duration::from_secs(20);
+const UNATTENDED_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Follower<'_, '_> {
     /// Tells the operator which clients must be stopped.
@@ -38,7 +38,7 @@ impl Follower<'_, '_> {
         &mut self,
         meanwhile: fn(&mut Self) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let limit = Limit::of(UNATTENDED_PATIENCE);
+        let limit = Limit::of(UNATTENDED_TIMEOUT);
         let mut has_told = false;
         while !self.transfer.ignores_clients {
             let writers = self.source.writers()?;
@@ -50,7 +50,7 @@ impl Follower<'_, '_> {
                 let advice = if self.cue.is_attended() {
                     ". If none of them writes, type `yes` to finish now".to_owned()
                 } else {
-                    format!(", for up to {} s", UNATTENDED_PATIENCE.as_secs())
+                    format!(", for up to {} s", UNATTENDED_TIMEOUT.as_secs())
                 };
                 self.transfer.meter.say(&format!("{writers}\nWaiting for them to disconnect{advice}"));
             } else if limit.left().is_zero() && !self.cue.is_attended() {

@@ -17,7 +17,7 @@ use crate::scenario::{MICROS, SECONDS};
 use crate::world::host::Process;
 
 /// The virtual time after which any wait fails.
-pub(super) const PATIENCE: u64 = 60 * SECONDS;
+pub(super) const LAB_TIMEOUT: u64 = 60 * SECONDS;
 /// The bytes that a connection buffers in each direction.
 const BUFFER_BYTES: usize = 256 << 10;
 /// The bytes that a daemon reads from a connection at once.
@@ -158,7 +158,7 @@ impl Lab {
 
     /// Runs the cluster until a connection is ready, and returns it.
     fn wait(&mut self, port: u16, is_ready: impl Fn(&Socket) -> bool) -> io::Result<&mut Socket> {
-        let deadline = self.sim.world.now() + PATIENCE;
+        let deadline = self.sim.world.now() + LAB_TIMEOUT;
         while self.sockets[&port].id.is_some() && !is_ready(&self.sockets[&port]) {
             if self.sim.world.now() >= deadline {
                 return Err(ErrorKind::WouldBlock.into());

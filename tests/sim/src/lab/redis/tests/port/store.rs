@@ -16,7 +16,7 @@ use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::client::DEFAULT_VALUE_LIMIT;
 use haystack_wire::message::plan::Order;
 
-use super::pipe::{Lab, PATIENCE, Pipe, Raw};
+use super::pipe::{LAB_TIMEOUT, Lab, Pipe, Raw};
 use crate::cluster::Cluster;
 use crate::lab;
 use crate::quorum::is_serving;
@@ -233,7 +233,7 @@ impl Store {
     /// Calls `check` until it returns a value.
     #[track_caller]
     pub(super) fn poll<T>(&self, what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + LAB_TIMEOUT;
         loop {
             if let Some(found) = check() {
                 return found;
@@ -251,7 +251,7 @@ impl Store {
     /// Runs `count` clients at once, and returns their results. They take turns wherever they await a reply.
     pub(super) fn concurrently<T>(&self, count: usize, client: impl AsyncFn(usize) -> T) -> Vec<T> {
         let mut clients: Vec<_> = (0..count).map(|number| (Box::pin(client(number)), None)).collect();
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + LAB_TIMEOUT;
         let mut context = Context::from_waker(Waker::noop());
         while clients.iter().any(|(_, result)| result.is_none()) {
             assert!(self.now() < deadline, "timed out waiting for the clients");
