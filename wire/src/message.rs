@@ -72,10 +72,10 @@
 //!   counts it as `node.drop_excess`.
 
 pub mod actions;
-pub mod addition;
 pub mod admin;
 pub mod ages;
 pub mod backup;
+pub mod blind_write;
 pub mod broadcast;
 pub mod caches;
 pub mod census;

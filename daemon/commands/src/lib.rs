@@ -16,7 +16,7 @@
 //! `families/hash.rs` shows how commands are defined, and `view/collection.rs` has the rules that they must follow.
 
 pub mod access;
-mod addition;
+mod blind_write;
 pub mod blocking;
 pub mod claims;
 pub mod context;

@@ -1,6 +1,6 @@
 //! Keys with their deadlines, locks, collections and watchers. [`Keyspace`] keeps these components consistent with each other.
 
-mod addition;
+mod blind_write;
 mod census;
 mod commit;
 mod discarded;

@@ -3,7 +3,7 @@
 //! A schedule is a scripted interleaving that random seeds rarely or never reach. It passes on the correct code, and
 //! reports a violation when its mutation (a deliberate bug) is enabled.
 
-mod additions;
+mod blind_writes;
 mod broadcast;
 mod consensus;
 mod flushes;
@@ -275,9 +275,9 @@ table! {
         _ => with_seed_0(redis_flushes::a_lock_that_takes_a_listed_name),
         FrozenStateStarvesWrites => over_seeds(redis_flushes::a_flush_during_a_backup),
         _ => over_seeds(redis_flushes::a_flush_during_a_copy),
-        AddedTwice => once(additions::an_addition_that_is_repeated),
-        AdditionIgnoresType => once(additions::an_addition_behind_a_string),
-        AdditionIgnoresLock => once(additions::an_addition_behind_a_lock),
+        AddedTwice => once(blind_writes::a_blind_write_that_is_repeated),
+        BlindWriteIgnoresType => once(blind_writes::a_blind_write_behind_a_string),
+        BlindWriteIgnoresLock => once(blind_writes::a_blind_write_behind_a_lock),
         EvictsLocked => once(victims::a_victim_that_is_locked),
         EvictsPersisted => in_both_modes(eviction::a_victim_that_is_persisted),
         EvictionNeedsLocalRule => with_seed_0(eviction::an_overflow_on_four_nodes),
@@ -344,7 +344,7 @@ table! {
         PipelineReordered => Workload::Redis("strings"),
         DiscoveredKeyUnchecked => Workload::Redis("dependencies"),
         WriteIgnoresScope => Workload::Redis("listings"),
-        AdditionIgnoresScope => Workload::Redis("listings"),
+        BlindWriteIgnoresScope => Workload::Redis("listings"),
         StageIgnoresScope => Workload::Redis("listings"),
         ScopeUndrained => Workload::Redis("listings"),
         ScopeUnchecked => Workload::Redis("listings"),

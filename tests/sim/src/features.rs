@@ -168,9 +168,9 @@ features! {
     /// Redis gateways, with strings, collections, transactions and scripts.
     Redis = "redis", 75 %, needs [],
         sets "resp resp_timeout", shown by "redis/commands";
-    /// Lone additions to collections are applied without a read.
-    Additions = "additions", 100 %, needs [Redis],
-        sets "", shown by "operations/additions";
+    /// Lone commands that add to collections are blind writes.
+    BlindWrites = "additions", 100 %, needs [Redis],
+        sets "", shown by "operations/blind_writes";
     /// Each gateway has several threads.
     Threads = "threads", 60 %, needs [Redis],
         sets "resp_threads", shown by "redis/replies_of_further_threads";

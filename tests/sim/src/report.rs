@@ -114,7 +114,7 @@ pub(crate) fn count_all(sim: &mut Cluster, searches: SearchCounts) {
                 ("keys_expired", rare.keys_expired),
                 ("keys_evicted", rare.keys_evicted),
                 ("keys_flushed", rare.keys_flushed),
-                ("additions", rare.additions),
+                ("blind_writes", rare.blind_writes),
                 ("prepares", rare.prepares),
                 ("blocked_by_locks", rare.blocked),
                 ("locks_split", rare.locks_split),

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use haystack_wire::arena::detached;
 use haystack_wire::codec::{Decode as _, Encode as _, Reader, encode_whole};
 use haystack_wire::ids::{SessionId, Slot};
-use haystack_wire::message::addition::Addition;
 use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::chain::PREDECESSORS_MAX;
 use haystack_wire::message::client::{Command, Expect, VALUE_LIMIT, Write};
 use haystack_wire::message::data::{
@@ -92,7 +92,7 @@ impl Request {
             Self::Scan { after, .. } => after.as_ref().map_or(0, Bytes::len),
             Self::Commit(commit) => commit.bytes(),
             Self::Large(commit) => commit.transaction.encoded_len(),
-            Self::Add(addition) => addition.encoded_len(),
+            Self::Add(write) => write.encoded_len(),
             Self::Forward { key, payload } => key.len() + payload.len(),
             Self::Resolve(ticket, _) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
@@ -179,7 +179,7 @@ pub(super) fn check(request: &Request, limits: &Limits, message_bytes: usize) ->
         Request::Write(write) => Ok(check_write(write, limits, message_bytes)?),
         Request::Get { key, .. }
         | Request::Scan { after: Some(key), .. }
-        | Request::Add(Addition { key, .. })
+        | Request::Add(BlindWrite { key, .. })
         | Request::Resolve(Ticket { key, .. }, _) => Ok(data::check_key(key, limits)?),
         Request::Commit(commit) => check_commit(commit, limits),
         Request::Large(commit) => data::check_items(&commit.transaction, limits),

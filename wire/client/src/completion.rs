@@ -78,7 +78,7 @@ pub enum Answer {
     /// The number of new elements, or of all elements of a list.
     #[doc(hidden)]
     Added(u64),
-    /// A flush or an addition has changed nothing, because only transactions can handle what the partition holds.
+    /// A flush or a blind write has changed nothing, because only transactions can handle what the partition holds.
     #[doc(hidden)]
     Unsuited,
     /// The reply to a forwarded command, and the log position of its receipt if the reply has come from there.

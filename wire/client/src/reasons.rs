@@ -42,7 +42,7 @@ fn decline_of(work: &Work) -> Option<Decline> {
         }
     };
     match work {
-        Work::Request(Request::Add(_)) => Some(Decline::Addition),
+        Work::Request(Request::Add(_)) => Some(Decline::BlindWrite),
         Work::Part(part) => of_options(part.options, part.guard.is_some()),
         Work::Commit(coordinator) => {
             let commit = &coordinator.commit;

@@ -313,9 +313,9 @@ fn encode_command(
             let (session, seq) = number?;
             encode_whole(&Call::Flush { session, seq, ack_below, flush: flush.clone() })
         }
-        Work::Request(Add(addition)) => {
+        Work::Request(Add(write)) => {
             let (session, seq) = number?;
-            encode_whole(&Call::Add { session, seq, ack_below, addition: addition.clone() })
+            encode_whole(&Call::Add { session, seq, ack_below, write: write.clone() })
         }
         Work::Request(Resolve(ticket, _)) | Work::Fence(ticket, _) => {
             fence(ticket.session, ticket.seq, &ticket.key)

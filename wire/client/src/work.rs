@@ -83,7 +83,7 @@ impl Work {
         let slots = match self {
             Self::Request(Request::Write(write)) => of_key(write.key()),
             Self::Request(Request::Get { key, .. }) | Self::Forward(Forward { key, .. }) => of_key(key),
-            Self::Request(Request::Add(addition)) => of_key(&addition.key),
+            Self::Request(Request::Add(write)) => of_key(&write.key),
             Self::Request(Request::Flush(flush)) => Some(single(flush.slot)),
             Self::Request(Request::Resolve(ticket, _)) | Self::Fence(ticket, _) => of_key(&ticket.key),
             Self::Request(Request::Query(Query::Census { slot })) => Some(single(*slot)),
@@ -109,7 +109,7 @@ impl Work {
     pub(super) fn home_key(&self) -> Option<Bytes> {
         Some(match self {
             Self::Request(Request::Write(write)) => write.key().clone(),
-            Self::Request(Request::Add(addition)) => addition.key.clone(),
+            Self::Request(Request::Add(write)) => write.key.clone(),
             // Any key of the slot will do.
             Self::Request(Request::Flush(flush)) => Bytes::copy_from_slice(&claims_tag(flush.slot)),
             Self::Commit(coordinator) => coordinator.home_key(),

@@ -376,6 +376,6 @@ pub enum Decline {
     Contended,
     /// The commit has predecessors, so a full partition cannot tell whether it fits.
     Predecessors,
-    /// A transaction would do better than the [addition](super::addition).
-    Addition,
+    /// A transaction would do better than the [blind write](super::blind_write).
+    BlindWrite,
 }

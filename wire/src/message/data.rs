@@ -16,7 +16,7 @@ mod transaction;
 
 use bytes::Bytes;
 
-use super::addition::Addition;
+use super::blind_write::BlindWrite;
 use super::caches::Victim;
 use super::census::Census;
 use super::chain::Predecessor;
@@ -330,7 +330,7 @@ pub enum Call {
         /// See [`Self::Execute`].
         ack_below: u64,
         /// The key and the elements.
-        addition: Addition,
+        write: BlindWrite,
     },
     /// Relates the partition's clock to the wall clocks, so that a later leader can measure an outage. Only leaders propose
     /// it. It needs feature level 9.

@@ -1,6 +1,6 @@
 //! Collections as the replicas see them: keys that own ordered rows (docs/internals/partitions.md#records-and-collections).
 //!
-//! Except in an [addition](super::addition), the replicas do not interpret rows or metadata.
+//! Except in a [blind write](super::blind_write), the replicas do not interpret rows or metadata.
 //! [`layout`](crate::layout) defines how each Redis type uses them.
 //!
 //! A leader refuses an edit as `Malformed` unless it is the only write to its key. It refuses a scan, or a `Query::List`

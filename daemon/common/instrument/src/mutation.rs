@@ -498,8 +498,8 @@ mutations! {
         FlushIgnoresLocks,
         /// A write changes a key in a scope that a turn holds.
         WriteIgnoresScope,
-        /// An addition does so.
-        AdditionIgnoresScope,
+        /// A blind write does so.
+        BlindWriteIgnoresScope,
         /// A large commit of another client does so.
         StageIgnoresScope,
         /// A leader grants a scope before the entries in its log are applied.
@@ -526,12 +526,12 @@ mutations! {
         SplitForgetsLocks,
         /// Flushed keys stay in memory for a frozen state, although writes wait for that memory.
         FrozenStateStarvesWrites,
-        /// A repeated addition is applied again.
+        /// A repeated blind write is applied again.
         AddedTwice,
-        /// An addition replaces a key of another type.
-        AdditionIgnoresType,
-        /// An addition changes a key that a transaction has locked.
-        AdditionIgnoresLock,
+        /// A blind write replaces a key of another type.
+        BlindWriteIgnoresType,
+        /// A blind write changes a key that a transaction has locked.
+        BlindWriteIgnoresLock,
         /// An eviction deletes a key that a transaction has locked.
         EvictsLocked,
         /// An eviction under a volatile rule deletes a key that has lost its time to live.

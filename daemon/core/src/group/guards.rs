@@ -20,7 +20,7 @@ use super::replica::Replica;
 #[derive(Debug)]
 struct Written {
     index: LogIndex,
-    /// The session and the sequence number of the entry's write or transaction. `None` for an addition.
+    /// The session and the sequence number of the entry's write or transaction. `None` for a blind write.
     writer: Option<(SessionId, u64)>,
     key_hash: u64,
 }
@@ -103,7 +103,7 @@ impl Guards {
         if self.written.iter().any(conflicts) { Err(Refusal::Declined(reason)) } else { Ok(()) }
     }
 
-    /// Whether an unapplied entry other than an addition may write the key.
+    /// Whether an unapplied entry other than a blind write may write the key.
     pub(super) fn has_transaction_on(&mut self, replica: &Replica, key: &[u8]) -> bool {
         self.catch_up(replica);
         let key_hash = xxh3_64(key);

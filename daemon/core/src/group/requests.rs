@@ -353,7 +353,7 @@ impl Requests {
                 Err(Refusal::Declined(Decline::Claimed))
             }
             Ok(Admitted::Append(_)) if Call::is_add(command) && self.meets_other_writers(cx, command) => {
-                Err(Refusal::Declined(Decline::Addition))
+                Err(Refusal::Declined(Decline::BlindWrite))
             }
             // Only a lock in its scopes makes admission refuse a flush in this way.
             Err(Refusal::Overloaded) if Call::is_flush(command) => Ok(Admitted::Wait(Bytes::new())),
@@ -376,13 +376,13 @@ impl Requests {
         Handled::Taken
     }
 
-    /// Whether transactions or blocked pops are using the key of an addition. It would invalidate their reads, whereas its
-    /// command can share their commits. Safety depends on this only in a held scope, for which an addition cannot queue.
-    fn meets_other_writers(&mut self, cx: &Context<'_>, addition: &[u8]) -> bool {
-        Call::first_key(addition).is_some_and(|key| {
+    /// Whether transactions or blocked pops are using the key of a blind write. It would invalidate their reads, whereas its
+    /// command can share their commits. Safety depends on this only in a held scope, for which a blind write cannot queue.
+    fn meets_other_writers(&mut self, cx: &Context<'_>, write: &[u8]) -> bool {
+        Call::first_key(write).is_some_and(|key| {
             self.turns.as_ref().is_some_and(|turns| turns.is_reserved(cx.now, key))
                 || self.turns.as_ref().is_some_and(|turns| turns.holds_scope_of(key))
-                    && !mutated!(cx.replica, AdditionIgnoresScope)
+                    && !mutated!(cx.replica, BlindWriteIgnoresScope)
                 || self.waits.has_key(key)
                 || self.guards.get_or_insert_default().has_transaction_on(cx.replica, key)
         })

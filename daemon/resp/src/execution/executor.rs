@@ -2,9 +2,9 @@
 //!
 //! A unit is always in one [`State`], and [`routing`] alone chooses the next. It ends in [`Executor::finish`].
 
-mod additions;
 mod batcher;
 mod batches;
+mod blind_writes;
 mod bulk;
 mod delegation;
 mod direct;
@@ -89,8 +89,8 @@ pub(crate) struct Ended {
 pub(crate) struct Executor {
     states: States,
     routes: Routes,
-    /// The keys that get no additions, each until this time.
-    declined_additions: Cache<Bytes, Instant>,
+    /// The keys that get no blind writes, each until this time.
+    declined_keys: Cache<Bytes, Instant>,
     queues: Queues,
     parking: Parking,
     /// The owners that wait for [`WaitFor::Pops`], in order of arrival.
@@ -129,7 +129,7 @@ impl Executor {
         self.remote_units.sources.trim(bytes)
             + self.jobs.contended.trim(bytes)
             + self.jobs.sequences.completed.trim(bytes)
-            + self.declined_additions.trim(bytes)
+            + self.declined_keys.trim(bytes)
             + self.routes.trim_caches(bytes)
             + self.waiters.trim_cache(bytes)
     }

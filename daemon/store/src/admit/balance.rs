@@ -16,7 +16,7 @@ use std::ops::{Add, AddAssign};
 use bytes::Bytes;
 use haystack_wire::codec::VARINT_MAX;
 use haystack_wire::layout::size::Size;
-use haystack_wire::message::addition::Addition;
+use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::rows::{Base, Edit, Type};
 
 use super::{Admitter, bytes_of, record_bytes};
@@ -62,17 +62,17 @@ impl Amount {
         rows.fold(Self::of_head(key, &edit.metadata), Add::add)
     }
 
-    /// The most that an addition can add.
-    pub(super) fn of_addition(addition: &Addition) -> Self {
+    /// The most that a blind write can add.
+    pub(super) fn of_blind_write(write: &BlindWrite) -> Self {
         /// The hash and the digest in a subkey, and a score, or an ordinal and a length, in a value.
         const FRAMING_BYTES_MAX: usize = 4 + 32 + 8 + 2;
         let row = |(name, value): (&Bytes, Option<&Bytes>)| {
             Size::of_record(FRAMING_BYTES_MAX + name.len(), value.map_or(0, Bytes::len))
         };
-        let rows = addition.iter().map(row).fold(Size::default(), Add::add);
+        let rows = write.iter().map(row).fold(Size::default(), Add::add);
         // A sorted set has two rows for each member, and a list has the longest metadata.
-        let rows = if addition.kind() == Type::SortedSet { rows + rows } else { rows };
-        Self { rows, ..Self::of_head(&addition.key, &[0; 2 * size_of::<u64>()]) }
+        let rows = if write.kind() == Type::SortedSet { rows + rows } else { rows };
+        Self { rows, ..Self::of_head(&write.key, &[0; 2 * size_of::<u64>()]) }
     }
 
     /// What storing claims takes beyond what their elements took in their queue.

@@ -8,7 +8,7 @@ use haystack_wire::codec::{Encode as _, decode_whole};
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::SessionId;
 use haystack_wire::layout::size::Size;
-use haystack_wire::message::addition::Addition;
+use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::client::{Decline, Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{
     Action, Call, Change, Expiry, KEYS_MAX, KeyChange, OPERATIONS_MAX, Op, Remote, Response,
@@ -83,8 +83,8 @@ impl Admitter<'_> {
             Call::Flush { session, seq, ack_below, flush } => {
                 return self.admit_flush(session, seq, ack_below, &flush);
             }
-            Call::Add { session, seq, ack_below, addition } => {
-                return self.admit_addition((session, seq), ack_below, &addition, pending);
+            Call::Add { session, seq, ack_below, write } => {
+                return self.admit_blind_write((session, seq), ack_below, &write, pending);
             }
             Call::Prepare { id, growth, keys, .. } => {
                 keys.iter().try_for_each(|wanted| self.check_sizes(&wanted.key, None))?;
@@ -161,33 +161,31 @@ impl Admitter<'_> {
     }
 
     /// Declines what would wait or might not fit. Admission can judge the equivalent transaction exactly.
-    fn admit_addition(
+    fn admit_blind_write(
         &self,
         (id, seq): (SessionId, u64),
         ack_below: u64,
-        addition: &Addition,
+        write: &BlindWrite,
         pending: &Pending,
     ) -> Result<Admitted, Refusal> {
-        let key = &addition.key;
+        let key = &write.key;
         let slot = Some(self.keys.rows.owned_slot(key)?);
         if let Some(answer) = self.known_answer(id, seq, ack_below)? {
             return Ok(answer);
         }
-        let longest = addition
-            .iter()
-            .flat_map(|(name, value)| value.into_iter().chain([name]))
-            .max_by_key(|it| it.len());
+        let longest =
+            write.iter().flat_map(|(name, value)| value.into_iter().chain([name])).max_by_key(|it| it.len());
         self.check_sizes(key, longest.map(|word| &word[..]))?;
-        let grown = Amount::of_addition(addition).unpacked();
+        let grown = Amount::of_blind_write(write).unpacked();
         if self.keys.locks().is_locked(key) || !self.fits(grown, 0, pending) {
-            return Err(Refusal::Declined(Decline::Addition));
+            return Err(Refusal::Declined(Decline::BlindWrite));
         }
         Ok(Admitted::Append(Admission {
             slot,
             session: Some(id),
             growth: grown + REPLY_OVERHEAD + RESULT_OVERHEAD,
             sets: Some(0),
-            rows: addition.iter().count() as u32,
+            rows: write.iter().count() as u32,
             ..Admission::default()
         }))
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::codec::{Decode as _, Reader, encode_whole};
 use haystack_wire::ids::{LogIndex, SessionId, Slot};
-use haystack_wire::message::addition::Addition;
+use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Effect, Outcome, Refusal};
 use haystack_wire::message::data::{
     Call, Decision, Expiry, Kind, Response, Transaction, TransactionId, Update, Verdict,
@@ -62,7 +62,7 @@ impl Store {
                 self.execute(session, seq, ack_below, &transaction, &remotes(&remote), &receipts)
             }
             Call::Flush { session, seq, ack_below, flush } => self.flush(session, seq, ack_below, &flush),
-            Call::Add { session, seq, ack_below, addition } => self.add(session, seq, ack_below, &addition),
+            Call::Add { session, seq, ack_below, write } => self.add(session, seq, ack_below, &write),
             Call::Prepare { id, timeout_ms, growth, keys } => {
                 self.keys.prepare(id, timeout_ms, growth, &keys)
             }
@@ -181,15 +181,15 @@ impl Store {
         }
     }
 
-    fn add(&mut self, id: SessionId, seq: u64, ack_below: u64, addition: &Addition) -> Outcome {
-        mutate!(self.limits(), AddedTwice if self.has_reply(id, seq) => self.keys.add(addition));
+    fn add(&mut self, id: SessionId, seq: u64, ack_below: u64, write: &BlindWrite) -> Outcome {
+        mutate!(self.limits(), AddedTwice if self.has_reply(id, seq) => self.keys.add(write));
         let is_locked =
-            self.keys.locks().is_locked(&addition.key) && !mutated!(self.limits(), AdditionIgnoresLock);
-        match self.check_number(id, seq, ack_below, slot_of(&addition.key)) {
+            self.keys.locks().is_locked(&write.key) && !mutated!(self.limits(), BlindWriteIgnoresLock);
+        match self.check_number(id, seq, ack_below, slot_of(&write.key)) {
             Err(outcome) => outcome,
             Ok(_) if is_locked => Outcome::Refused(Refusal::Overloaded),
             Ok(number) => {
-                let verdict = self.keys.add(addition);
+                let verdict = self.keys.add(write);
                 self.keys.rows.stats.transactions += 1;
                 self.cache_decision(number, local_decision(verdict))
             }

@@ -1,6 +1,6 @@
 //! A deliberately simple model of a partition's state machine, against which the store is checked.
 
-mod addition;
+mod blind_write;
 mod calls;
 pub(crate) mod collections;
 mod flush;
@@ -13,7 +13,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Epoch, GroupId, LogIndex, SessionId, Slot, Version};
-use haystack_wire::message::addition::Addition;
+use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::client::{
     Command, Effect, Expect, Outcome, Refusal, SESSION_WINDOW, Versioned, Write,
 };
@@ -40,7 +40,7 @@ enum SessionOp<'a> {
     Execute(&'a Transaction, &'a [Remote], &'a [Receipt]),
     Decide(TransactionId),
     Flush(&'a Flush),
-    Add(&'a Addition),
+    Add(&'a BlindWrite),
     Fence(Slot),
 }
 
@@ -50,7 +50,7 @@ impl<'a> SessionOp<'a> {
             Self::Fence(slot) => slot,
             Self::Decide(id) => id.home,
             Self::Flush(flush) => flush.slot,
-            Self::Add(addition) => slot_of(&addition.key),
+            Self::Add(write) => slot_of(&write.key),
             Self::Write(write) => slot_of(write.key()),
             Self::Execute(transaction, ..) => transaction.home().map_or(Slot(0), |(_, slot)| slot),
         }
@@ -61,7 +61,7 @@ impl<'a> SessionOp<'a> {
         match self {
             Self::Fence(_) | Self::Decide(_) | Self::Flush(_) => Vec::new(),
             Self::Write(write) => vec![write.key()],
-            Self::Add(addition) => vec![&addition.key],
+            Self::Add(write) => vec![&write.key],
             Self::Execute(transaction, remote, _) => {
                 let is_local = |key: &&Bytes| remote.iter().all(|remote| remote.key != *key);
                 transaction.keys().map(|(key, _)| key).filter(is_local).collect()
@@ -92,8 +92,8 @@ pub(crate) struct Rare {
     pub(crate) keys_expired: u64,
     pub(crate) keys_evicted: u64,
     pub(crate) keys_flushed: u64,
-    /// Additions that changed their key.
-    pub(crate) additions: u64,
+    /// Blind writes that changed their key.
+    pub(crate) blind_writes: u64,
     /// Entries that locked keys.
     pub(crate) prepares: u64,
     /// Entries refused because a key was locked.
@@ -420,7 +420,7 @@ impl Model {
                 (self.execute_for(index, own, transaction, remote, receipts), floor)
             }
             SessionOp::Flush(flush) => (self.flush(index, flush), floor),
-            SessionOp::Add(addition) => (self.add(index, addition), floor),
+            SessionOp::Add(write) => (self.add(index, write), floor),
             SessionOp::Decide(commit) => (self.decide(index, commit), floor),
             SessionOp::Fence(_) => {
                 self.rare.never_applies += 1;

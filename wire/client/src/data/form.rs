@@ -2,7 +2,7 @@
 
 use haystack_wire::arena::detached;
 use haystack_wire::ids::{LogIndex, Version};
-use haystack_wire::message::addition::Addition;
+use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::client::{Effect, Outcome, Versioned};
 use haystack_wire::message::data::{OpResult, Verdict};
 use haystack_wire::message::flush::Flush;
@@ -25,8 +25,8 @@ pub enum Form {
     Receipts,
     /// Like a flush.
     Flush,
-    /// Like an addition.
-    Addition,
+    /// Like a blind write.
+    BlindWrite,
 }
 
 impl Form {
@@ -62,7 +62,7 @@ impl Form {
             }
             Self::Plain => Answer::Applied { at, effect: Effect::Mismatch { actual: None } },
             Self::Flush => Flush::slots_in(&verdict).map_or(Answer::Unsuited, Answer::Flushed),
-            Self::Addition => Addition::count_in(&verdict).map_or(Answer::Unsuited, Answer::Added),
+            Self::BlindWrite => BlindWrite::count_in(&verdict).map_or(Answer::Unsuited, Answer::Added),
             Self::Receipts
                 if let unusable = Receipt::unusable_in(&verdict)
                     && !unusable.is_empty() =>

@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::message::addition::Addition;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::backup::BackupRequest;
+use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::chain::Predecessor;
 use haystack_wire::message::client::{VALUE_LIMIT, Write};
 use haystack_wire::message::data::{
@@ -67,7 +67,7 @@ pub enum Request {
     /// Deletes databases or prefixes in one partition. Answered by [`Answer::Flushed`] or [`Answer::Unsuited`].
     Flush(Flush),
     /// Adds elements to a collection. Answered by [`Answer::Added`] or [`Answer::Unsuited`].
-    Add(Addition),
+    Add(BlindWrite),
     /// Hands a command to the executor beside the leader of the key's partition. It needs all rights. Answered by
     /// [`Answer::Forwarded`], or by [`Answer::NeverApplies`] if it was fenced or there is no executor.
     Forward {
@@ -199,7 +199,7 @@ impl Request {
             Self::Write(_) => Form::Plain,
             Self::Commit(commit) => commit.form(),
             Self::Flush(_) => Form::Flush,
-            Self::Add(_) => Form::Addition,
+            Self::Add(_) => Form::BlindWrite,
             _ => Form::Transaction,
         }
     }

@@ -206,7 +206,7 @@ tagged!(Call {
     },
     26 => Evict(victims: Many::of(VICTIMS_MAX, 4, Plain)),
     27 => Flush { session: Plain, seq: Counter, ack_below: Counter, flush: Plain },
-    28 => Add { session: Plain, seq: Counter, ack_below: Counter, addition: Plain },
+    28 => Add { session: Plain, seq: Counter, ack_below: Counter, write: Plain },
     64 => SetOrigin { origin: Counter, outage: Counter },
 });
 

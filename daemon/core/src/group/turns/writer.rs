@@ -49,8 +49,8 @@ impl Writer {
 
     /// Decodes a plain write, an `Execute`, a `Prepare`, a `Stage` or a flush. Other commands never wait.
     ///
-    /// A held scope stops only these commands and additions. The others write only keys that are locked, expire or are
-    /// evicted, and a new kind of write must be added here.
+    /// A held scope stops only these commands and blind writes. The others write only keys that are locked, expire or
+    /// are evicted, and a new kind of write must be added here.
     pub(in crate::group) fn of(command: &Bytes) -> Option<Self> {
         if let Some(write) = BorrowedWrite::of(command) {
             let keys = smallvec![command.slice_ref(write.change.key())];

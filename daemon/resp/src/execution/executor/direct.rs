@@ -14,7 +14,7 @@ use haystack_wire::message::data::{Action, Item, OpResult, Transaction, Verdict}
 use haystack_wire::message::turn::CommitOptions;
 
 use super::Executor;
-use super::additions::sole_request;
+use super::blind_writes::sole_request;
 use super::states::State;
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Outcome, Owner};
 use crate::execution::job::{check_key_count, removed_keys};
@@ -93,7 +93,7 @@ impl Executor {
     pub(crate) fn handle_direct(&mut self, backend: &mut Backend, owner: ConnectionId, outcome: Outcome) {
         let Some(State::Direct(mut unit, _)) = self.states.take(owner) else { return };
         if sole_request(&unit).is_some() {
-            return self.end_addition(backend, unit, outcome);
+            return self.end_blind_write(backend, unit, outcome);
         }
         // News of a subscriber on another daemon may have arrived during the commit.
         unit.count_receivers(&mut backend.audience);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_instrument::mutated;
 use haystack_wire::Instant;
-use haystack_wire::message::addition::Addition;
+use haystack_wire::message::blind_write::BlindWrite;
 
 use super::Executor;
 use super::states::{BatchKind, Probed, Queue, State, WaitFor};
@@ -41,7 +41,7 @@ pub(super) enum Next {
     Forward,
     Queue,
     Start,
-    Add(Addition),
+    Add(BlindWrite),
     Batch(Queue),
 }
 
@@ -69,7 +69,7 @@ impl Executor {
             Next::Probe(probed, keys) => self.probe(backend, unit, probed, keys),
             Next::Forward => self.forward(backend, unit, false),
             Next::Queue => self.enqueue(backend, unit),
-            Next::Add(addition) => self.start_addition(backend, unit, addition),
+            Next::Add(write) => self.start_blind_write(backend, unit, write),
             Next::Batch(queue) => self.add_to_batch(backend, unit, queue),
             Next::Start => self.start(backend, unit),
         }
@@ -115,8 +115,8 @@ impl Executor {
             // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
             return Next::Start;
         }
-        if let Some(addition) = self.addition_for(backend, unit) {
-            return Next::Add(addition);
+        if let Some(write) = self.blind_write_for(backend, unit) {
+            return Next::Add(write);
         }
         if spans && let Some(queue) = self.transaction_queue(backend, unit) {
             let silent = silent(unit);

@@ -39,8 +39,8 @@ impl Model {
             Call::Flush { session, seq, ack_below, flush } => {
                 self.numbered(index, session, seq, Some(ack_below), SessionOp::Flush(&flush));
             }
-            Call::Add { session, seq, ack_below, addition } => {
-                self.numbered(index, session, seq, Some(ack_below), SessionOp::Add(&addition));
+            Call::Add { session, seq, ack_below, write } => {
+                self.numbered(index, session, seq, Some(ack_below), SessionOp::Add(&write));
             }
             Call::Prepare { id, keys, .. } => {
                 let is_free = |key| {

@@ -1,14 +1,14 @@
 //! Writes that a leader declines, and the replies of 0.6.0, which gives no reasons.
 
 use haystack_wire::key_filter::KeyFilter;
-use haystack_wire::message::addition::{Addition, Elements};
+use haystack_wire::message::blind_write::{BlindWrite, Elements};
 use haystack_wire::message::client::Decline;
 use haystack_wire::message::flush::Flush;
 
 use super::*;
 
-fn addition() -> Request {
-    Request::Add(Addition::new(key(0), Elements::Members(vec!["m".into()])))
+fn blind_write() -> Request {
+    Request::Add(BlindWrite::new(key(0), Elements::Members(vec!["m".into()])))
 }
 
 #[test]
@@ -17,7 +17,7 @@ fn a_refusal_without_a_reason_gets_the_one_that_its_request_allows() {
     let guard = |commit: &mut Commit| commit.absences = [(key(0), LogIndex(1))].into();
     for (request, refusal) in [
         (increment(&[0]), Refusal::Forbidden),
-        (addition(), Refusal::Declined(Decline::Addition)),
+        (write(), Refusal::Declined(Decline::BlindWrite)),
         (merged(increment(&[0])), Refusal::Declined(Decline::Watched)),
         (merged(increment(&[0, 7])), Refusal::Declined(Decline::Watched)),
         (changed(merged(increment(&[0])), claims), Refusal::Declined(Decline::Claimed)),
@@ -33,8 +33,8 @@ fn a_refusal_without_a_reason_gets_the_one_that_its_request_allows() {
 #[test]
 fn a_write_that_is_refused_after_a_lost_attempt_fails_only_once_it_is_fenced() {
     let flush = Request::Flush(Flush::new(Slot(0), []).unwrap());
-    let refusal = Refusal::Declined(Decline::Addition);
-    for request in [addition(), flush, Operation::put(key(0), "v").into(), increment(&[0])] {
+    let refusal = Refusal::Declined(Decline::BlindWrite);
+    for request in [write(), flush, Operation::put(key(0), "v").into(), increment(&[0])] {
         let mut sim = ClientSim::ready(1);
         sim.daemons[0].script = [Act::Serve, Act::Ignore, Act::Refuse(refusal.clone())].into();
         assert_eq!(sim.request(request, 5000), Err(Error::Refused(refusal.clone())));

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::database::Database;
-use crate::message::addition::{Addition, Elements};
+use crate::message::blind_write::{BlindWrite, Elements};
 use crate::message::caches::Victim;
 use crate::message::census::{Census, KeyCounts};
 use crate::message::data::*;
@@ -65,7 +65,7 @@ fn execute() -> (Call, String) {
 }
 
 fn add(elements: Elements) -> Call {
-    Call::Add { session: SESSION, seq: 7, ack_below: 6, addition: Addition::new(text("k"), elements) }
+    Call::Add { session: SESSION, seq: 7, ack_below: 6, write: BlindWrite::new(text("k"), elements) }
 }
 
 fn calls() -> Vec<(Call, &'static str)> {

@@ -54,7 +54,7 @@ pub(super) fn keys_of(request: &RequestBody) -> Option<Vec<Bytes>> {
                 Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. } => {
                     Some(transaction.keys().map(|(key, _)| key.clone()).collect())
                 }
-                Call::Add { addition, .. } => Some(vec![addition.key]),
+                Call::Add { write, .. } => Some(vec![write.key]),
                 Call::Prepare { keys, .. } => Some(of_wanted(keys)),
                 _ => None,
             }

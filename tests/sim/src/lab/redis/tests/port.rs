@@ -7,10 +7,10 @@
 //! storage, key and redelivery of `haystackctl init`, or none of those with `HAYSTACK_IN_MEMORY=1`. The suite
 //! `simulations` runs both.
 
-mod additions;
 mod backlogs;
 mod bad_input;
 mod batching;
+mod blind_writes;
 mod blocking;
 mod bulk;
 mod caches;

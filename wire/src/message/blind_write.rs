@@ -1,4 +1,4 @@
-//! Adds elements to a collection without reading it first (docs/internals/partitions.md#additions).
+//! Adds elements to a collection without reading it first (docs/internals/partitions.md#blind-writes).
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use super::format::{Blob, Checked, Fixed, Many, Pair, Plain, record, tagged};
 use super::limits::KEY_LIMIT;
 use super::rows::Type;
 
-/// The most elements of one addition.
+/// The most elements of one blind write.
 pub const ELEMENTS_MAX: usize = 128;
 /// The most bytes in each of its fields, values, members and list elements.
 pub const WORD_BYTES_MAX: usize = 4096;
@@ -18,14 +18,14 @@ const WORD: Blob = Blob(WORD_BYTES_MAX);
 /// A leader declines the call where a transaction would do better.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Addition {
+pub struct BlindWrite {
     /// The collection's key.
     pub key: Bytes,
     /// The elements, which are added in order.
     pub elements: Elements,
 }
 
-/// The elements of an [`Addition`].
+/// The elements of a [`BlindWrite`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Elements {
     /// Fields of a hash, with their values.
@@ -41,14 +41,14 @@ pub enum Elements {
     Back(Vec<Bytes>),
 }
 
-impl Addition {
+impl BlindWrite {
     /// The elements must be within [`ELEMENTS_MAX`] and [`WORD_BYTES_MAX`].
     pub const fn new(key: Bytes, elements: Elements) -> Self {
         Self { key, elements }
     }
 
-    /// The stored verdict of an addition. `count` is the number of new elements, or of all elements of a list. It is `None`,
-    /// and nothing has changed, if the key has another type.
+    /// The stored verdict of a blind write. `count` is the number of new elements, or of all elements of a list. It is
+    /// `None`, and nothing has changed, if the key has another type.
     pub fn verdict(count: Option<u64>) -> Verdict {
         count.map_or(Verdict::Failed(Failure::Empty), |it| {
             Verdict::Then(vec![OpResult::Number(it.cast_signed())])
@@ -85,7 +85,7 @@ const fn is_score(bits: &u64) -> bool {
     !f64::from_bits(*bits).is_nan()
 }
 
-record!(Addition { key: Blob(KEY_LIMIT), elements: Plain });
+record!(BlindWrite { key: Blob(KEY_LIMIT), elements: Plain });
 tagged!(Elements {
     1 => Fields(fields: Many::of(ELEMENTS_MAX, 2, Pair(WORD, WORD))),
     2 => Members(members: Many::of(ELEMENTS_MAX, 1, WORD)),

@@ -1,7 +1,8 @@
-//! Sends a lone `HSET`, `SADD`, `ZADD` or push to the replicas without reading its key first (docs/internals/partitions.md#additions).
+//! Sends a lone `HSET`, `SADD`, `ZADD` or push to the replicas without reading its key first
+//! (docs/internals/partitions.md#blind-writes).
 //!
-//! This is only a shortcut. If the partition declines the addition, nothing has changed, and the unit runs as a job, which also
-//! produces every error reply.
+//! This is only a shortcut. If the partition declines the blind write, nothing has changed, and the unit runs as a job, which
+//! also produces every error reply.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use haystack_client_core::data::{self, Answer};
 use haystack_commands::family::Request;
 use haystack_commands::op::Op;
-use haystack_wire::message::addition::Addition;
+use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::rows::Type;
 
 use super::Executor;
@@ -17,18 +18,18 @@ use super::states::State;
 use crate::execution::backend::{Backend, Deadline, Failure, Outcome, Owner};
 use crate::execution::unit::{Done, Method, Route, Step, Unit};
 
-/// How long the writes to a key run as jobs after one of its additions was declined.
+/// How long the writes to a key run as jobs after one of its blind writes was declined.
 const DECLINED_TIME: Duration = Duration::from_secs(10);
 
-/// The unit's only command, if that is a function. In [`State::Direct`], such a unit is an addition.
+/// The unit's only command, if that is a function. In [`State::Direct`], such a unit is a blind write.
 pub(super) fn sole_request(unit: &Unit) -> Option<&Request> {
     if let [Step::Op(Op::Family(request))] = &unit.steps[..] { Some(request) } else { None }
 }
 
 impl Executor {
-    pub(super) fn addition_for(&self, backend: &Backend, unit: &Unit) -> Option<Addition> {
+    pub(super) fn blind_write_for(&self, backend: &Backend, unit: &Unit) -> Option<BlindWrite> {
         let request = sole_request(unit)?;
-        // An addition cannot test a watched key, join a chain, carry a receipt or post a notification.
+        // A blind write cannot test a watched key, join a chain, carry a receipt or post a notification.
         let is_plain = unit.method == Method::Any
             && unit.watches().is_empty()
             && unit.order.name.or(unit.order.after).is_none()
@@ -39,31 +40,31 @@ impl Executor {
         }
         // A job can serve a blocked pop in the same commit as the push.
         let has_pops = self.waiters.has_lines() || !self.parking.is_empty();
-        request.addition().filter(|addition @ Addition { key, .. }| {
-            let may_serve_pop = has_pops && matches!(addition.kind(), Type::List | Type::SortedSet);
+        request.blind_write().filter(|write @ BlindWrite { key, .. }| {
+            let may_serve_pop = has_pops && matches!(write.kind(), Type::List | Type::SortedSet);
             !may_serve_pop
                 && !self.queues.is_busy(key)
-                && self.declined_additions.get(key).is_none_or(|until| *until <= backend.now)
+                && self.declined_keys.get(key).is_none_or(|until| *until <= backend.now)
         })
     }
 
-    pub(super) fn start_addition(&mut self, backend: &mut Backend, unit: Unit, addition: Addition) {
+    pub(super) fn start_blind_write(&mut self, backend: &mut Backend, unit: Unit, write: BlindWrite) {
         let deadline = Deadline::new(backend.now, unit.deadline, unit.is_pipeline());
-        backend.submit(Owner::Direct(unit.owner), data::Request::Add(addition), deadline);
+        backend.submit(Owner::Direct(unit.owner), data::Request::Add(write), deadline);
         self.states.set(unit.owner, State::Direct(unit, None));
     }
 
-    pub(super) fn end_addition(&mut self, backend: &mut Backend, unit: Unit, outcome: Outcome) {
-        let request = sole_request(&unit).expect("the unit has started as an addition");
+    pub(super) fn end_blind_write(&mut self, backend: &mut Backend, unit: Unit, outcome: Outcome) {
+        let request = sole_request(&unit).expect("the unit has started as a blind write");
         match outcome {
             Ok(Answer::Added(count)) => {
-                let reply = request.reply_to_addition(count.cast_signed());
+                let reply = request.reply_to_blind_write(count.cast_signed());
                 self.finish(backend, unit, Ok(Done::Replies(vec![reply])))
             }
             // These outcomes are definite, so running the unit again cannot apply it twice.
             Ok(Answer::Unsuited) | Err(Failure::Declined(_) | Failure::Refused(_)) => {
                 let key = &request.keys[0];
-                self.declined_additions.insert(
+                self.declined_keys.insert(
                     Bytes::copy_from_slice(key),
                     backend.now + DECLINED_TIME,
                     key.len(),

@@ -1,4 +1,4 @@
-//! Models additions, one element at a time.
+//! Models blind writes, one element at a time.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use haystack_wire::layout::hash::{self, Field};
 use haystack_wire::layout::list::Pushes;
 use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::{Scored, score_of};
-use haystack_wire::message::addition::{Addition, Elements};
+use haystack_wire::message::blind_write::{BlindWrite, Elements};
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{Change, Decision, Expiry, Failure, OpResult, Verdict};
 use haystack_wire::message::rows::{Base, Edit, End, Index, Row, RowState, Type};
@@ -17,13 +17,13 @@ use super::Model;
 use super::collections::Collection;
 
 impl Model {
-    pub(super) fn add(&mut self, index: u64, addition: &Addition) -> Outcome {
-        let key = &addition.key;
+    pub(super) fn add(&mut self, index: u64, write: &BlindWrite) -> Outcome {
+        let key = &write.key;
         let is_suitable = self.get(key, index + 1).is_none()
-            || self.collections.get(key).is_some_and(|it| it.kind == addition.kind())
+            || self.collections.get(key).is_some_and(|it| it.kind == write.kind())
                 && !self.large.hiding.contains(key);
         let verdict = if is_suitable {
-            Verdict::Then(vec![OpResult::Number(self.add_elements(index, addition))])
+            Verdict::Then(vec![OpResult::Number(self.add_elements(index, write))])
         } else {
             Verdict::Failed(Failure::Empty)
         };
@@ -33,23 +33,23 @@ impl Model {
         }
     }
 
-    fn add_elements(&mut self, index: u64, addition: &Addition) -> i64 {
-        let kind = addition.kind();
+    fn add_elements(&mut self, index: u64, write: &BlindWrite) -> i64 {
+        let kind = write.kind();
         let empty = Collection { kind, metadata: Bytes::new(), rows: BTreeMap::new() };
-        let old = self.collections.get(&addition.key).unwrap_or(&empty);
+        let old = self.collections.get(&write.key).unwrap_or(&empty);
         let mut new = old.clone();
-        add_to(&mut new, &addition.elements);
+        add_to(&mut new, &write.elements);
         let names = |it: &Collection| it.rows.keys().filter(|(index, _)| *index == Index::Names).count();
         let count = if kind == Type::List { new.rows.len() } else { names(&new) - names(old) };
         // Like any HSET, one that writes the same values gives the key a new version. So does a score that changes back.
         let mut scratch = old.clone();
-        let has_written = match &addition.elements {
+        let has_written = match &write.elements {
             Elements::Scores(scores) => scores.chunks(1).any(|score| {
                 add_to(&mut scratch, &Elements::Scores(score.to_vec()));
                 scratch != *old
             }),
             Elements::Members(_) => count > 0,
-            _ => addition.iter().next().is_some(),
+            _ => write.iter().next().is_some(),
         };
         if has_written {
             let removed = old.rows.keys().filter(|at| !new.rows.contains_key(at)).map(|at| (at, None));
@@ -60,9 +60,9 @@ impl Model {
                 .collect();
             let edit = Edit { kind, base: Base::Own, metadata: new.metadata, expiry: Expiry::Keep, rows };
             let change = Change::Edit(Box::new(edit));
-            self.committed.push((addition.key.clone(), change.clone()));
-            self.change_all(index, &[(&addition.key, change)]);
-            self.rare.additions += 1;
+            self.committed.push((write.key.clone(), change.clone()));
+            self.change_all(index, &[(&write.key, change)]);
+            self.rare.blind_writes += 1;
         }
         count as i64
     }

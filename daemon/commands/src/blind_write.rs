@@ -1,6 +1,7 @@
-//! The commands that the replicas can apply as an [`Addition`]. Their functions remain the definition, and run in all other cases.
+//! The commands that the replicas can apply as a [`BlindWrite`]. Their functions remain the definition, and run in all other
+//! cases.
 
-use haystack_wire::message::addition::{Addition, ELEMENTS_MAX, Elements, WORD_BYTES_MAX};
+use haystack_wire::message::blind_write::{BlindWrite, ELEMENTS_MAX, Elements, WORD_BYTES_MAX};
 
 use crate::families::geo::parse_score;
 use crate::family::Request;
@@ -8,8 +9,8 @@ use crate::float::parse_double;
 use crate::protocol::{OK, Reply};
 
 impl Request {
-    /// The command as an addition, if it has that form, and is valid and small.
-    pub fn addition(&self) -> Option<Addition> {
+    /// The command as a blind write, if it has that form, and is valid and small.
+    pub fn blind_write(&self) -> Option<BlindWrite> {
         let words = self.words.get(2..).filter(|words| words.len() <= ELEMENTS_MAX)?;
         let pairs = || {
             Some(words.as_chunks::<2>()).filter(|(_, rest)| rest.is_empty()).map(|(pairs, _)| pairs.iter())
@@ -36,11 +37,11 @@ impl Request {
         };
         let longest = self.words.iter().map(|word| word.len()).max()?;
         let is_small = longest <= WORD_BYTES_MAX && self.context.check_value(longest).is_ok();
-        is_small.then(|| Addition::new(self.keys[0].clone(), elements))
+        is_small.then(|| BlindWrite::new(self.keys[0].clone(), elements))
     }
 
-    /// The reply after the command's addition has returned this number.
-    pub fn reply_to_addition(&self, count: i64) -> Reply {
+    /// The reply after the command's blind write has returned this number.
+    pub fn reply_to_blind_write(&self, count: i64) -> Reply {
         if self.definition.name == "hmset" { OK } else { Reply::Integer(count) }
     }
 }

@@ -3,12 +3,12 @@
 use super::*;
 use crate::scenario::MILLIS;
 
-fn additions(store: &Store) -> u64 {
-    store.inspect(|world| world.record.references.iter().map(|(_, it)| it.model.rare.additions).sum())
+fn blind_writes(store: &Store) -> u64 {
+    store.inspect(|world| world.record.references.iter().map(|(_, it)| it.model.rare.blind_writes).sum())
 }
 
 #[test]
-fn additions_have_the_replies_and_the_effects_of_jobs() {
+fn blind_writes_have_the_replies_and_the_effects_of_jobs() {
     let store = Store::start();
     let direct = &mut store.raw(0);
     let queued = &mut store.raw(1);
@@ -30,11 +30,11 @@ fn additions_have_the_replies_and_the_effects_of_jobs() {
             "{command}"
         );
     }
-    assert_eq!(additions(&store), 10);
+    assert_eq!(blind_writes(&store), 10);
 }
 
 #[test]
-fn an_addition_ends_a_watch_only_if_it_changes_the_key() {
+fn a_blind_write_ends_a_watch_only_if_it_changes_the_key() {
     let store = Store::start();
     let writer = &mut store.raw(0);
     let watcher = &mut store.raw(1);
@@ -46,7 +46,7 @@ fn an_addition_ends_a_watch_only_if_it_changes_the_key() {
 }
 
 #[test]
-fn an_addition_inherits_nothing_from_an_expired_key() {
+fn a_blind_write_inherits_nothing_from_an_expired_key() {
     let store = Store::start();
     let redis = &mut store.raw(0);
     check(redis, "HSET h old 1; PEXPIRE h 1", ":1");
@@ -56,7 +56,7 @@ fn an_addition_inherits_nothing_from_an_expired_key() {
 }
 
 #[test]
-fn a_hot_key_takes_additions_unless_they_would_invalidate_jobs() {
+fn a_hot_key_takes_blind_writes_unless_they_would_invalidate_jobs() {
     for (other, expected) in [("HSET hot other 1", 600..601), ("HINCRBY hot other 1", 0..30)] {
         let store = Store::start();
         store.concurrently(12, async |client| {
@@ -67,7 +67,7 @@ fn a_hot_key_takes_additions_unless_they_would_invalidate_jobs() {
                 assert!(reply.starts_with(':'), "{reply}");
             }
         });
-        assert!(expected.contains(&additions(&store)), "{other}: {}", additions(&store));
+        assert!(expected.contains(&blind_writes(&store)), "{other}: {}", blind_writes(&store));
     }
 }
 
@@ -80,5 +80,5 @@ fn a_push_for_a_blocked_client_runs_as_a_job() {
     store.pass(100 * MILLIS);
     check(producer, "LPUSH jobs first", ":1");
     assert_eq!(read(consumer), "*2 $4 jobs $5 first");
-    assert_eq!(additions(&store), 0);
+    assert_eq!(blind_writes(&store), 0);
 }

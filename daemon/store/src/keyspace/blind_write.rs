@@ -1,4 +1,4 @@
-//! Applies an [`Addition`] as the edit that a gateway would have computed from the same state.
+//! Applies a [`BlindWrite`] as the edit that a gateway would have computed from the same state.
 
 use bytes::Bytes;
 use haystack_instrument::mutation::mutated;
@@ -6,7 +6,7 @@ use haystack_wire::layout::hash::{self, Field};
 use haystack_wire::layout::list::Pushes;
 use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::{Scored, score_of};
-use haystack_wire::message::addition::{Addition, Elements};
+use haystack_wire::message::blind_write::{BlindWrite, Elements};
 use haystack_wire::message::data::{Change, Expiry, Verdict};
 use haystack_wire::message::rows::{Base, Edit, End, Index, Row, RowState};
 
@@ -17,32 +17,32 @@ use crate::tables::Table;
 
 impl Keyspace {
     /// Adds elements to an unlocked key.
-    pub(crate) fn add(&mut self, addition: &Addition) -> Verdict {
-        let key = &addition.key;
+    pub(crate) fn add(&mut self, write: &BlindWrite) -> Verdict {
+        let key = &write.key;
         // The new elements must not join those of a key that has expired or been flushed.
         let deadline = self.free_if_expired(key);
         let old = self.collections().get(key);
         let is_suitable = match &old {
-            Some(old) => old.head.kind == addition.kind() && old.hidden.is_none(),
+            Some(old) => old.head.kind == write.kind() && old.hidden.is_none(),
             None => self.rows.records().get(key).is_none(),
         };
-        if !is_suitable && !mutated!(self.rows.limits, AdditionIgnoresType) {
-            return Addition::verdict(None);
+        if !is_suitable && !mutated!(self.rows.limits, BlindWriteIgnoresType) {
+            return BlindWrite::verdict(None);
         }
         let mut draft = Draft { stored: &self.rows, old: old.as_ref(), rows: Vec::new(), count: 0 };
-        let metadata = draft.add(&addition.elements);
+        let metadata = draft.add(&write.elements);
         let Draft { rows, count, .. } = draft;
         if rows.is_empty() {
             self.rows.note_read(key);
         } else {
-            let edit = Edit { kind: addition.kind(), base: Base::Own, metadata, expiry: Expiry::Keep, rows };
+            let edit = Edit { kind: write.kind(), base: Base::Own, metadata, expiry: Expiry::Keep, rows };
             self.change_found(key, deadline, &Change::Edit(Box::new(edit)));
         }
-        Addition::verdict(Some(count))
+        BlindWrite::verdict(Some(count))
     }
 }
 
-/// The edit of an addition, so far.
+/// The edit of a blind write, so far.
 struct Draft<'a> {
     stored: &'a Rows,
     old: Option<&'a Collection>,
@@ -72,7 +72,7 @@ impl Draft<'_> {
         self.old.map_or(&[], |old| &old.head.metadata)
     }
 
-    /// The value of a row in [`Index::Names`]. An earlier element of the addition may have set it.
+    /// The value of a row in [`Index::Names`]. An earlier element of the blind write may have set it.
     fn named(&self, subkey: &[u8]) -> Option<&[u8]> {
         match self.rows.iter().rfind(|row| row.index == Index::Names && row.subkey == subkey) {
             Some(row) => row.value.as_deref(),
