@@ -2,10 +2,10 @@
 
 mod apply;
 mod calls;
-mod chain;
 mod large;
 mod mutations;
 mod pins;
+mod pipelining;
 mod receipts;
 mod snapshots;
 mod split;

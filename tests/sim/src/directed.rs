@@ -20,8 +20,8 @@ use crate::lab::operations::{self, backups, large_commits, outages};
 use crate::lab::redis::eviction::popularity;
 use crate::lab::redis::flushes as redis_flushes;
 use crate::lab::redis::{
-    batching, blocking, chains, eviction, executors, grouped_transactions, multiplexing, progress, pubsub,
-    resends, scripts, separate_keys, threads, tracking, unpublished, watches, withdrawal, zones,
+    batching, blocking, eviction, executors, grouped_transactions, multiplexing, pipelining, progress,
+    pubsub, resends, scripts, separate_keys, threads, tracking, unpublished, watches, withdrawal, zones,
 };
 use crate::lab::sites::promotion;
 use crate::lab::{
@@ -240,19 +240,19 @@ table! {
         WatchForwarded => with_seed_0(executors::a_watch_far_from_the_leader),
         ParkedPopKept => with_seed_0(executors::a_parked_pop_without_a_push),
         ForwardedPostUnacknowledged => in_both_modes(pubsub::an_unsubscription_behind_a_forwarded_message),
-        ChainVersionUnchecked => in_both_modes(chains::a_write_inside_a_chain),
-        ChainListsEarly => over_seeds(chains::listings_behind_late_commits),
-        ChainOutlivesFailure => over_seeds(chains::listings_behind_a_failed_chain),
-        ChainMixesVersions => in_both_modes(chains::late_verdicts_in_a_chain),
-        ChainRepeatsUnresolved => over_seeds(chains::unknown_outcomes_in_a_chain),
-        ChainAnswersEarly => over_seeds(chains::a_leader_change_in_a_chain),
-        ChainPredecessorUnchecked => in_both_modes(chains::a_split_in_a_chain),
-        ChainExceedsLimit => in_both_modes(chains::a_chain_into_a_full_store),
+        PipeliningIgnoresVersion => in_both_modes(pipelining::a_write_between_pipelined_commits),
+        PipeliningListsEarly => over_seeds(pipelining::listings_behind_late_commits),
+        PipeliningOutlivesFailure => over_seeds(pipelining::listings_behind_a_failed_commit),
+        PipeliningMixesVersions => in_both_modes(pipelining::late_verdicts_of_pipelined_commits),
+        PipeliningRepeatsUnresolved => over_seeds(pipelining::unknown_outcomes_of_pipelined_commits),
+        PipeliningAnswersEarly => over_seeds(pipelining::a_leader_change_between_commits),
+        PipeliningIgnoresPredecessor => in_both_modes(pipelining::a_split_between_pipelined_commits),
+        PipeliningExceedsLimit => in_both_modes(pipelining::pipelined_commits_into_a_full_store),
         _ => in_both_modes(separate_keys::writes_to_separate_keys),
         GroupedCommitWaits => in_both_modes(separate_keys::a_locked_key_in_a_grouped_job),
         GroupedReadWaits => in_both_modes(separate_keys::a_locked_key_in_a_grouped_job),
         _ => in_both_modes(multiplexing::callers_on_one_connection),
-        EarlyUnitUnchained => over_seeds(multiplexing::early_units_that_overtake),
+        EarlyUnitUnordered => over_seeds(multiplexing::early_units_that_overtake),
         EarlyUnitMisreadsFailure => in_both_modes(multiplexing::early_units_that_overtake),
         EarlyUnitReportedSkipped => over_seeds(multiplexing::early_units_with_unknown_outcomes),
         EarlyUnitSkipsCommands => over_seeds(multiplexing::early_units_behind_a_partial_commit),

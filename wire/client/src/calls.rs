@@ -9,13 +9,13 @@ use haystack_wire::codec::{Decode as _, Encode as _, Reader, encode_whole};
 use haystack_wire::ids::{SessionId, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::blind_write::BlindWrite;
-use haystack_wire::message::chain::PREDECESSORS_MAX;
 use haystack_wire::message::client::{Command, Expect, VALUE_LIMIT, Write};
 use haystack_wire::message::data::{
     Decision, EventKind, Failure, KEYS_MAX, Query, Response, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED,
     Verdict, Wanted,
 };
 use haystack_wire::message::forward::{PAYLOAD_BYTES_MAX, RECEIPT_BYTES_MAX, RECEIPTS_MAX};
+use haystack_wire::message::pipelining::PREDECESSORS_MAX;
 use haystack_wire::message::turn::Guard;
 use haystack_wire::slot::slot_of;
 

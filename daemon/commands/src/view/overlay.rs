@@ -1,4 +1,4 @@
-//! Lays a view's writes over a read of the state that they start from (daemon/resp/src/execution/chain.rs).
+//! Lays a view's writes over a read of the state that they start from (daemon/resp/src/execution/pipelining.rs).
 
 use bytes::Bytes;
 use haystack_wire::message::rows::Index;

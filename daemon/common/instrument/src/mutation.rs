@@ -290,10 +290,10 @@ mutations! {
         ReceiptOfForeignSlot,
         /// An origin sends a payload again although an earlier attempt is unanswered.
         PayloadResent,
-        /// A chained commit applies although its predecessor has not.
-        ChainPredecessorUnchecked,
-        /// A full store admits a chained commit, because its conditions fail until its predecessors are applied.
-        ChainExceedsLimit,
+        /// A pipelined commit applies although its predecessor has not.
+        PipeliningIgnoresPredecessor,
+        /// A full store admits a pipelined commit, because its conditions fail until its predecessors are applied.
+        PipeliningExceedsLimit,
     }
     /// Mutations of automatic splits.
     SPLITS {
@@ -451,18 +451,18 @@ mutations! {
         FenceOnlySamePartition,
         /// A pop stays parked beyond its time.
         ParkedPopKept,
-        /// A chained commit does not test that its keys still have their predecessors' versions.
-        ChainVersionUnchecked,
+        /// A pipelined commit does not test that its keys still have their predecessors' versions.
+        PipeliningIgnoresVersion,
         /// A commit's writes are laid over a read that has them already.
-        ChainMixesVersions,
+        PipeliningMixesVersions,
         /// A job that writes nothing answers before its predecessors are decided.
-        ChainAnswersEarly,
+        PipeliningAnswersEarly,
         /// A job lists keys before its predecessors are decided.
-        ChainListsEarly,
+        PipeliningListsEarly,
         /// A job keeps waiting for a predecessor that has failed.
-        ChainOutlivesFailure,
+        PipeliningOutlivesFailure,
         /// A job runs again as soon as its predecessor's outcome is unknown, although its own commit may apply.
-        ChainRepeatsUnresolved,
+        PipeliningRepeatsUnresolved,
         /// An origin does not learn the position of the messages that its forwarded unit has posted.
         ForwardedPostUnacknowledged,
         /// A commit that separate keys share is appended, or waits, although one of them is busy.
@@ -470,7 +470,7 @@ mutations! {
         /// A read that separate keys share waits for the lock on one of them.
         GroupedReadWaits,
         /// A unit that starts before the previous reply does not name the previous commit.
-        EarlyUnitUnchained,
+        EarlyUnitUnordered,
         /// Such a unit runs although the previous one has run only some of its commands.
         EarlyUnitSkipsCommands,
         /// Such a unit runs although the previous one was forwarded, has no receipt, and so may run again.

@@ -52,7 +52,7 @@ use haystack_wire::slot::slot_of;
 use haystack_wire::sorted::SortedSet;
 
 use super::backend::{Backend, Deadline, Failure, Outcome, Reader};
-use super::chain::Chain;
+use super::pipelining::CommitPipeline;
 use super::sequences::Sequences;
 use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
 use super::task::Task;
@@ -91,7 +91,7 @@ pub(super) struct Context<'a> {
     pub(super) backend: &'a mut Backend,
     /// The keys that caused conflicts, each with the time until which it counts as contended.
     pub(super) contended: &'a mut Cache<Bytes, Instant>,
-    pub(super) chain: &'a mut Chain,
+    pub(super) pipeline: &'a mut CommitPipeline,
     pub(super) sequences: &'a Sequences,
 }
 
@@ -429,7 +429,7 @@ impl Job {
         let mut wants = wants.into();
         wants.is_look |= self.inputs.uses.is_recording();
         if self.may_follow(cx) {
-            wants.for_each_selection(|key, selection| cx.chain.widen(key, selection));
+            wants.for_each_selection(|key, selection| cx.pipeline.widen(key, selection));
         }
         Round::start(cx.backend, Reader::Job(self.id), mode, wants, self.deadline)
     }

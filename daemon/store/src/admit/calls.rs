@@ -74,7 +74,7 @@ impl Admitter<'_> {
                 // Beyond the memory limit, admission relies on a trial evaluation, which the predecessors would falsify.
                 if !after.is_empty()
                     && matches!(&admitted, Admitted::Append(it) if !self.fits(it.growth, 0, pending))
-                    && !mutated!(self.keys.rows.limits, ChainExceedsLimit)
+                    && !mutated!(self.keys.rows.limits, PipeliningExceedsLimit)
                 {
                     return Err(Refusal::Declined(Decline::Predecessors));
                 }

@@ -1,9 +1,9 @@
 //! Deliberately wrong ways to apply an entry, for mutation tests.
 
 use haystack_wire::ids::{LogIndex, SessionId, Version};
-use haystack_wire::message::chain::placeholder;
 use haystack_wire::message::client::{BorrowedWrite, Outcome};
 use haystack_wire::message::data::{Response, Test, Transaction, TransactionId};
+use haystack_wire::message::pipelining::placeholder;
 
 use super::Store;
 use crate::keyspace::{Remotes, local_keys};

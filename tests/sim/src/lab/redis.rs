@@ -2,13 +2,13 @@
 
 pub(crate) mod batching;
 pub(crate) mod blocking;
-pub(crate) mod chains;
 pub(crate) mod eviction;
 pub(crate) mod executors;
 mod faults;
 pub(crate) mod flushes;
 pub(crate) mod grouped_transactions;
 pub(crate) mod multiplexing;
+pub(crate) mod pipelining;
 pub(crate) mod progress;
 pub(crate) mod pubsub;
 pub(crate) mod resends;

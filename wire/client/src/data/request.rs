@@ -9,7 +9,6 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::blind_write::BlindWrite;
-use haystack_wire::message::chain::Predecessor;
 use haystack_wire::message::client::{VALUE_LIMIT, Write};
 use haystack_wire::message::data::{
     Action, Expiry, KEYS_MAX, OPERATIONS_MAX, Query, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test, Transaction,
@@ -18,6 +17,7 @@ use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::large::Cut;
+use haystack_wire::message::pipelining::Predecessor;
 use haystack_wire::message::scope::ScopeRequest;
 use haystack_wire::message::tracking::TrackRequest;
 use haystack_wire::message::turn::CommitOptions;

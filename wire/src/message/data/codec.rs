@@ -10,13 +10,13 @@ use super::{
 use crate::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
 use crate::ids::SessionId;
 use crate::message::caches::VICTIMS_MAX;
-use crate::message::chain::Predecessors;
 use crate::message::format::{
     Amount, Blob, Boxed, Counter, Fixed, Flag, Format, Many, Maybe, Plain, Shared, record, tagged,
 };
 use crate::message::forward::{RECEIPTS, Receipt};
 use crate::message::limits::{KEY_LIMIT, VALUE_LIMIT};
 use crate::message::patch::Patch;
+use crate::message::pipelining::Predecessors;
 use crate::message::{COUNTER_LIMIT, MESSAGE_LIMIT};
 use crate::rope::Rope;
 

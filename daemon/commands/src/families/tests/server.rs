@@ -122,7 +122,7 @@ pub(super) struct Server {
     strings: BTreeMap<Bytes, Bytes>,
     /// If set, changes are counted but not applied.
     pub(super) is_dry: bool,
-    /// Whether to check after each batch that a successor in a chain would have seen its writes.
+    /// Whether to check after each batch that a pipelined commit's evaluation would have seen its writes.
     pub(super) checks_overlays: bool,
     /// If set, reads are cut short at this size, and the first pass knows no keys.
     pub(super) answer_limit: Option<usize>,

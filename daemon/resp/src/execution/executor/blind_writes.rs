@@ -29,7 +29,7 @@ pub(super) fn sole_request(unit: &Unit) -> Option<&Request> {
 impl Executor {
     pub(super) fn blind_write_for(&self, backend: &Backend, unit: &Unit) -> Option<BlindWrite> {
         let request = sole_request(unit)?;
-        // A blind write cannot test a watched key, join a chain, carry a receipt or post a notification.
+        // A blind write cannot test a watched key, be pipelined, carry a receipt or post a notification.
         let is_plain = unit.method == Method::Any
             && unit.watches().is_empty()
             && unit.order.name.or(unit.order.after).is_none()

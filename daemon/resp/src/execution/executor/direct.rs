@@ -81,7 +81,7 @@ impl Executor {
         };
         let is_merged = unit.is_pipeline() && unit.ops().filter(|op| op.writes()).count() > 1;
         let mut commit = direct_commit(backend, transaction, is_merged);
-        if let Some(earlier) = unit.order.after.filter(|_| !mutated!(backend, EarlyUnitUnchained)) {
+        if let Some(earlier) = unit.order.after.filter(|_| !mutated!(backend, EarlyUnitUnordered)) {
             commit
                 .after
                 .push(self.direct_predecessor(backend, earlier).expect("routing has found its number"));

@@ -17,7 +17,7 @@
 //! Units that only read or that publish do not start early. Nor do the units of a connection that tracks keys, or has a
 //! write of unknown outcome. Scripts also wait while the connection's writes are slow (`connections/pipeline/flights.rs`).
 
-use haystack_wire::message::chain::Predecessor;
+use haystack_wire::message::pipelining::Predecessor;
 
 use super::Executor;
 use super::routing::{Next, Stage};
@@ -87,7 +87,7 @@ impl Executor {
                 Next::Forward
             }
             Some((&State::Delegated(thread, _), _)) if is_open => Next::Delegate(thread),
-            _ if self.jobs.chain.completes(earlier) => {
+            _ if self.jobs.pipeline.completes(earlier) => {
                 unit.method = Method::Job;
                 Next::Queue
             }

@@ -38,7 +38,7 @@ impl Executor {
             && unit.uncertain_keys.is_empty();
         unit.for_each_key(|key, _| {
             is_plain = is_plain
-                && !self.jobs.chain.writes(key)
+                && !self.jobs.pipeline.writes(key)
                 && !is_contended(&self.jobs.contended, backend.now, key)
         });
         // A push may take parked pops along.

@@ -12,8 +12,8 @@ use super::{Delegation, Executor};
 use crate::IdMap;
 use crate::cache::Cache;
 use crate::execution::backend::{Backend, Failure, Outcome, Owner, Reader};
-use crate::execution::chain::Chain;
 use crate::execution::job::{Context, Evaluation, Job, JobResult, Progress, too_slow};
+use crate::execution::pipelining::CommitPipeline;
 use crate::execution::sequences::Sequences;
 use crate::execution::unit::{Route, Unit};
 use crate::execution::uses::report_uses;
@@ -28,11 +28,11 @@ pub(crate) struct Jobs {
     pub(super) running: BTreeMap<u64, Box<Job>>,
     /// See [`Context::contended`].
     pub(super) contended: Cache<Bytes, Instant>,
-    pub(super) chain: Chain,
+    pub(super) pipeline: CommitPipeline,
     pub(super) sequences: Sequences,
-    /// The jobs whose commits are in the chain, and whose units have left the queues.
+    /// The jobs whose commits are in the pipeline, and whose units have left the queues.
     followed: BTreeSet<u64>,
-    /// The jobs whose commits are in the chain, and which keep their places because it is full.
+    /// The jobs whose commits are in the pipeline, and which keep their places because it is full.
     unfollowed: BTreeSet<u64>,
     /// For each decided job that still has locks, the keys that it holds in the queues.
     unlocking: IdMap<u64, Vec<Bytes>>,
@@ -59,8 +59,8 @@ impl Jobs {
         backend: &'a mut Backend,
         id: u64,
     ) -> Option<(&'a mut Job, Context<'a>)> {
-        let Self { running, contended, chain, sequences, .. } = self;
-        Some((running.get_mut(&id)?, Context { now: backend.now, backend, contended, chain, sequences }))
+        let Self { running, contended, pipeline, sequences, .. } = self;
+        Some((running.get_mut(&id)?, Context { now: backend.now, backend, contended, pipeline, sequences }))
     }
 }
 
@@ -164,13 +164,13 @@ impl Executor {
         }
     }
 
-    /// Lets the next job on a job's keys start while its commit is in the chain, and keeps it back if that has failed.
+    /// Lets the next job on a job's keys start while its commit is in the pipeline, and keeps it back if that has failed.
     fn update_places(&mut self, backend: &mut Backend, id: u64) {
-        let Jobs { running, chain, sequences, followed, unfollowed, .. } = &mut self.jobs;
+        let Jobs { running, pipeline, sequences, followed, unfollowed, .. } = &mut self.jobs;
         let Some(job) = running.get_mut(&id) else { return };
         let names = job.units.iter().filter_map(|unit| unit.order.name);
-        names.filter(|name| chain.completes(*name)).for_each(|name| sequences.wake_follower(name));
-        match chain.has_room_after(id) {
+        names.filter(|name| pipeline.completes(*name)).for_each(|name| sequences.wake_follower(name));
+        match pipeline.has_room_after(id) {
             None if followed.remove(&id) => self.queues.rejoin(&mut job.units),
             Some(true) if followed.insert(id) => {
                 job.units.iter_mut().for_each(|unit| self.queues.leave(unit));
@@ -190,10 +190,10 @@ impl Executor {
 
     /// Tells jobs how their predecessors have ended.
     pub(super) fn spread_news(&mut self, backend: &mut Backend) {
-        if self.jobs.chain.news.is_empty() {
+        if self.jobs.pipeline.news.is_empty() {
             return;
         }
-        while let Some(news) = self.jobs.chain.news.pop_front() {
+        while let Some(news) = self.jobs.pipeline.news.pop_front() {
             self.advance(backend, news.job, |job, cx| job.handle_news(cx, news));
         }
         std::mem::take(&mut self.jobs.unfollowed).into_iter().for_each(|id| self.update_places(backend, id));

@@ -1,6 +1,6 @@
 //! The order in which this gateway's units may use their keys.
 //!
-//! A unit joins the queues of all its keys at once, and stays in them until it ends or its commit joins the chain.
+//! A unit joins the queues of all its keys at once, and stays in them until it ends or its commit is pipelined.
 //! All queues therefore agree on the order of any two units, so no unit starves and none deadlock.
 //!
 //! Optimistic writes, and writes across partitions that are not [grouped](super::grouped_transactions), queue here. The waiting

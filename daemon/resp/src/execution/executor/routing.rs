@@ -124,7 +124,7 @@ impl Executor {
         }
         let is_busy = |key: &Bytes| {
             self.queues.is_busy(key)
-                || self.jobs.chain.writes(key)
+                || self.jobs.pipeline.writes(key)
                 || is_contended(&self.jobs.contended, now, key)
         };
         self.routes.choose(backend, unit, is_busy);

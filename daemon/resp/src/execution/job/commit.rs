@@ -125,7 +125,7 @@ impl Job {
                 let wants = Wants::versions_of(self.unisolated().map(|(key, _)| key));
                 return Ok(self.begin_round(cx, Mode::Confirmed, wants, Purpose::Validate));
             }
-            mutate!(cx.backend, ChainAnswersEarly => return Ok(Progress::Done));
+            mutate!(cx.backend, PipeliningAnswersEarly => return Ok(Progress::Done));
         }
         if !self.policy().commits_in_parts && !fits_entry(&then, &self.inputs.limits) {
             return Err(Failure::too_large(&self.inputs.limits));
@@ -133,7 +133,7 @@ impl Job {
         let conditions = self.conditions(&then);
         mutate!(cx.backend, TurnReplacesValidation => let conditions = self.omit_during_turn(conditions));
         mutate!(cx.backend, DiscoveredKeyUnchecked => let conditions = self.omit_discovered(conditions));
-        mutate!(cx.backend, ChainVersionUnchecked => let conditions = Self::omit_chained(conditions));
+        mutate!(cx.backend, PipeliningIgnoresVersion => let conditions = Self::omit_pipelined(conditions));
         let transaction = Transaction { conditions, then, otherwise: Vec::new() };
         if publishes { self.commit_and_post(cx, transaction) } else { self.submit(cx, transaction) }
     }
@@ -185,11 +185,11 @@ impl Job {
         if self.policy().commits_in_parts && self.needs_large_commit(&transaction) {
             return Ok(self.submit_large(cx, transaction));
         }
-        let is_chainable = self.is_chainable(cx, &transaction);
-        if self.is_grouped && (!is_chainable || self.attempt.link.has_predecessors()) {
+        let may_pipeline = self.may_pipeline(cx, &transaction);
+        if self.is_grouped && (!may_pipeline || self.attempt.link.has_predecessors()) {
             return Ok(self.abandon());
         }
-        let Some(after) = self.attempt.link.name_predecessors(cx, is_chainable) else {
+        let Some(after) = self.attempt.link.name_predecessors(cx, may_pipeline) else {
             return self.await_predecessors(cx);
         };
         let options = CommitOptions {
@@ -214,7 +214,7 @@ impl Job {
         let commit = Commit { transaction, options, absences, receipts, after, is_optimistic, is_overwrite };
         let op = cx.backend.commit(Owner::Part(Reader::Job(self.id), 0), commit, self.deadline);
         self.phase = Phase::Committing;
-        self.lead(cx, op.filter(|_| is_chainable));
+        self.lead(cx, op.filter(|_| may_pipeline));
         Ok(Progress::Waits)
     }
 

@@ -1,4 +1,4 @@
-//! Lets a job build on commits in flight, and lets later jobs build on its own (docs/internals/redis.md#chains).
+//! Lets a job build on commits in flight, and lets later jobs build on its own (docs/internals/redis.md#pipelined-commits).
 
 use std::collections::BTreeSet;
 
@@ -7,12 +7,12 @@ use haystack_client_core::OpId;
 use haystack_client_core::data::Answer;
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::ids::Version;
-use haystack_wire::message::chain::{PREDECESSORS_MAX, Predecessor};
 use haystack_wire::message::data::{Transaction, UNCOMMITTED, Verdict};
+use haystack_wire::message::pipelining::{PREDECESSORS_MAX, Predecessor};
 
 use super::{Context, Job, JobResult, Phase, Progress};
 use crate::execution::backend::{Failure, Outcome};
-use crate::execution::chain::News;
+use crate::execution::pipelining::News;
 use crate::execution::sequences::{Standing, completes};
 use crate::execution::snapshot::Seen;
 use crate::execution::unit::Unit;
@@ -20,7 +20,7 @@ use crate::execution::unit::Unit;
 /// A job that still misses data after this many passes waits for its predecessors, whose writes may be what hides it.
 const PASSES_AHEAD_MAX: u32 = 4;
 
-/// A job's place in the chain, during one attempt.
+/// A job's place in the commit pipeline, during one attempt.
 #[derive(Debug, Default)]
 pub(super) struct Link {
     /// The jobs whose undecided writes this one has read.
@@ -30,7 +30,7 @@ pub(super) struct Link {
     /// Whether the job has read while an earlier unit of one of its connections was undecided.
     pub(super) is_early: bool,
     commit: Dependence,
-    /// The memory of the view, while the chain has it.
+    /// The memory of the view, while the commit pipeline has it.
     pub(super) lent_bytes: usize,
 }
 
@@ -40,9 +40,9 @@ impl Link {
     }
 
     /// The predecessors of a commit, or `None` if it must wait for them.
-    pub(super) fn name_predecessors(&self, cx: &Context<'_>, is_chainable: bool) -> Option<Vec<Predecessor>> {
-        let fits = is_chainable && self.predecessors.len() <= PREDECESSORS_MAX;
-        let name = |job: &u64| cx.chain.name(&cx.backend.client, *job).filter(|_| fits);
+    pub(super) fn name_predecessors(&self, cx: &Context<'_>, may_pipeline: bool) -> Option<Vec<Predecessor>> {
+        let fits = may_pipeline && self.predecessors.len() <= PREDECESSORS_MAX;
+        let name = |job: &u64| cx.pipeline.name(&cx.backend.client, *job).filter(|_| fits);
         self.predecessors.iter().map(name).collect()
     }
 }
@@ -58,9 +58,9 @@ enum Dependence {
 }
 
 impl Job {
-    /// Whether the job reads the chain's writes. A turn waits for those instead, and a listing would not show them.
+    /// Whether the job reads the commit pipeline's writes. A turn waits for those instead, and a listing would not show them.
     pub(super) fn may_follow(&self, cx: &Context<'_>) -> bool {
-        !cx.chain.is_empty()
+        !cx.pipeline.is_empty()
             && self.units[0].contention.is_queued
             && !self.turn.is_held()
             && self.inputs.listings.is_empty()
@@ -71,8 +71,8 @@ impl Job {
     /// those units has neither such a commit nor its result.
     pub(super) fn follow_earlier_units(&mut self, cx: &mut Context<'_>) -> bool {
         for earlier in self.units.iter().filter_map(|unit| unit.order.after) {
-            mutate!(cx.backend, EarlyUnitUnchained => if cx.chain.completes(earlier) { continue });
-            if let Some(predecessor) = cx.chain.follow_unit(earlier, self.id) {
+            mutate!(cx.backend, EarlyUnitUnordered => if cx.pipeline.completes(earlier) { continue });
+            if let Some(predecessor) = cx.pipeline.follow_unit(earlier, self.id) {
                 self.attempt.link.predecessors.insert(predecessor);
                 self.attempt.link.is_early = true;
             } else if !matches!(cx.sequences.standing(earlier), Standing::Completed) {
@@ -82,7 +82,7 @@ impl Job {
         true
     }
 
-    /// Lays the chain's writes over a read. Returns whether it had any.
+    /// Lays the commit pipeline's writes over a read. Returns whether it had any.
     pub(super) fn follow<'a>(
         &mut self,
         cx: &mut Context<'_>,
@@ -96,7 +96,7 @@ impl Job {
         let mut has_writes = false;
         for (key, seen) in read.filter(|(_, seen)| Some(seen.at) >= watched_at) {
             let bytes = seen.bytes();
-            if let Some(writer) = cx.chain.lay_over(cx.backend, self.id, key, seen) {
+            if let Some(writer) = cx.pipeline.lay_over(cx.backend, self.id, key, seen) {
                 self.read_bytes += seen.bytes().saturating_sub(bytes);
                 self.attempt.link.predecessors.insert(writer);
                 has_writes = true;
@@ -111,7 +111,7 @@ impl Job {
     /// fencing tokens, or their keys in a listing.
     pub(super) fn needs_decided_predecessors(&self, cx: &Context<'_>) -> bool {
         let view = &self.evaluation.view;
-        let lists = !view.misses.listings.is_empty() && !mutated!(cx.backend, ChainListsEarly);
+        let lists = !view.misses.listings.is_empty() && !mutated!(cx.backend, PipeliningListsEarly);
         let is_stuck = !view.misses.is_empty() && self.attempt.passes >= PASSES_AHEAD_MAX;
         self.attempt.link.has_placeholders && view.lacks_token
             || self.attempt.link.has_predecessors() && (lists || is_stuck)
@@ -133,12 +133,12 @@ impl Job {
         cx: &mut Context<'_>,
         News { predecessor, version, .. }: News,
     ) -> JobResult {
-        mutate!(cx.backend, ChainOutlivesFailure => if version.is_none() { return Ok(Progress::Waits) });
+        mutate!(cx.backend, PipeliningOutlivesFailure => if version.is_none() { return Ok(Progress::Waits) });
         if !self.attempt.link.predecessors.remove(&predecessor) {
             return Ok(Progress::Waits);
         }
         let Some(version) = version else {
-            if self.phase.may_abandon() || mutated!(cx.backend, ChainRepeatsUnresolved) {
+            if self.phase.may_abandon() || mutated!(cx.backend, PipeliningRepeatsUnresolved) {
                 return Ok(self.abandon());
             }
             // A predecessor of unknown outcome may have applied, and then so may this commit.
@@ -151,7 +151,7 @@ impl Job {
 
     /// Whether all keys of a commit lie in one partition that this daemon leads. Only its log orders two commits, and
     /// only a local read is cheap enough to be worth repeating for each.
-    pub(super) fn is_chainable(&self, cx: &Context<'_>, transaction: &Transaction) -> bool {
+    pub(super) fn may_pipeline(&self, cx: &Context<'_>, transaction: &Transaction) -> bool {
         let Some(map) = cx.backend.client.map() else {
             return false;
         };
@@ -167,7 +167,7 @@ impl Job {
             .is_some_and(|first| cx.backend.leads(first) && groups.all(|it| it == Some(first)))
     }
 
-    /// Notes that a commit was sent, and adds it to the chain if it is [chainable](Self::is_chainable).
+    /// Notes that a commit was sent, and adds it to the pipeline if it [may be pipelined](Self::may_pipeline).
     pub(super) fn lead(&mut self, cx: &mut Context<'_>, op: Option<OpId>) {
         self.attempt.link.commit =
             if self.attempt.link.has_predecessors() { Dependence::Predecessors } else { Dependence::None };
@@ -193,7 +193,7 @@ impl Job {
                     .name
                     .filter(|_| result.as_ref().is_ok_and(|done| completes(cx.backend, unit, done)))
             });
-            cx.chain.add(&cx.backend.client, (self.id, op), (view, completes.collect()), |key| {
+            cx.pipeline.add(&cx.backend.client, (self.id, op), (view, completes.collect()), |key| {
                 self.inputs.seen[key].version()
             });
         }
@@ -211,9 +211,9 @@ impl Job {
         parked
     }
 
-    /// Takes the job's commit out of the chain. See [`News::version`].
+    /// Takes the job's commit out of the pipeline. See [`News::version`].
     pub(super) fn unlink(&mut self, cx: &mut Context<'_>, version: Option<Version>) {
-        if let Some(view) = cx.chain.remove(self.id, version) {
+        if let Some(view) = cx.pipeline.remove(self.id, version) {
             self.evaluation.view = view;
             self.attempt.link.lent_bytes = 0;
         }

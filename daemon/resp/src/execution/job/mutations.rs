@@ -34,7 +34,7 @@ impl Job {
         conditions.into_iter().filter(|it| !self.inputs.discovered.contains(&it.key)).collect()
     }
 
-    pub(super) fn omit_chained(mut conditions: Vec<Condition>) -> Vec<Condition> {
+    pub(super) fn omit_pipelined(mut conditions: Vec<Condition>) -> Vec<Condition> {
         conditions.retain(|it| !matches!(it.test, Test::Version(at) if at.group == UNCOMMITTED.group));
         conditions
     }

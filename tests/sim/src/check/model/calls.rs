@@ -4,13 +4,13 @@ use bytes::Bytes;
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::ids::{LogIndex, SessionId, Version};
 use haystack_wire::message::caches::Victim;
-use haystack_wire::message::chain::{Predecessor, placeholder};
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{
     Call, Change, Condition, Decision, EventKind, Expiry, Item, OpResult, Remote, Test, Transaction,
     TransactionId, Update, Verdict,
 };
 use haystack_wire::message::forward::{Number, Receipt, reply_in, wrap_reply};
+use haystack_wire::message::pipelining::{Predecessor, placeholder};
 use haystack_wire::slot::slot_of;
 
 use super::transaction::evaluate;
@@ -32,7 +32,7 @@ impl Model {
                 );
             }
             Call::ExecuteFor { after, receipts, session, seq, ack_below, transaction, remote } => {
-                let transaction = self.chained(&after, transaction);
+                let transaction = self.pipelined(&after, transaction);
                 let execute = SessionOp::Execute(&transaction, &remote, &receipts);
                 self.numbered(index, session, seq, Some(ack_below), execute);
             }
@@ -99,7 +99,7 @@ impl Model {
     }
 
     /// What a transaction amounts to after these predecessors.
-    fn chained(&self, after: &[Predecessor], mut transaction: Transaction) -> Transaction {
+    fn pipelined(&self, after: &[Predecessor], mut transaction: Transaction) -> Transaction {
         let version = |it: &Predecessor| match self.sessions.get(&it.session)?.replies.get(&it.seq)? {
             (_, Outcome::Executed { at, decision }) if Decision::is_then(decision) => {
                 Some((placeholder(it.label), *at))

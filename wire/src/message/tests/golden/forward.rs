@@ -45,7 +45,7 @@ fn receipts_match_golden_bytes() {
 #[test]
 fn predecessors_match_golden_bytes() {
     let call = Call::ExecuteFor {
-        after: vec![crate::message::chain::Predecessor { label: 3, session: SESSION, seq: 8 }],
+        after: vec![crate::message::pipelining::Predecessor { label: 3, session: SESSION, seq: 8 }],
         receipts: Vec::new(),
         session: SESSION,
         seq: 9,

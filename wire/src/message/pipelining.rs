@@ -1,4 +1,4 @@
-//! Commits that build on others whose outcome their client does not know yet (docs/internals/redis.md#chains).
+//! Commits that build on others whose outcome their client does not know yet (docs/internals/redis.md#pipelined-commits).
 
 use bytes::BufMut;
 

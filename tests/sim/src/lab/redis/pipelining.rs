@@ -1,4 +1,4 @@
-//! Clients in three zones keep a chain of commits on one list in flight. Every reply must agree with the final list.
+//! Clients in three zones keep pipelined commits on one list in flight. Every reply must agree with the final list.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -30,8 +30,8 @@ const PUSH: &str = "local count = redis.call('INCR', KEYS[2]) local item = ARGV[
 /// These may write, and so wait in the same queues, but do not.
 const PEEK: &str = "return {redis.call('LLEN', KEYS[1]), redis.call('LINDEX', KEYS[1], -1)}";
 const LIST: &str = "return {redis.call('LLEN', KEYS[1]), #redis.call('KEYS', '{a}item*')}";
-/// The scripts from which clients choose. A listing waits for the whole chain, and so keeps it short.
-const LONG_CHAINS: &[&str] = &[PUSH, PUSH, PEEK];
+/// The scripts from which clients choose. A listing waits for the whole commit pipeline, and so keeps it short.
+const DEEP_PIPELINES: &[&str] = &[PUSH, PUSH, PEEK];
 const LISTINGS: &[&str] = &[PUSH, PUSH, PUSH, PUSH, PUSH, LIST];
 
 /// What the clients were told.
@@ -52,7 +52,7 @@ impl Replies {
     }
 }
 
-struct Chain {
+struct CommitPipeline {
     sim: Cluster,
     replies: Rc<RefCell<Replies>>,
 }
@@ -99,7 +99,7 @@ async fn use_list(
     Ok(())
 }
 
-impl Chain {
+impl CommitPipeline {
     fn new(
         seed: u64,
         sources: &'static [&str],
@@ -107,7 +107,7 @@ impl Chain {
         mutations: Mutations,
     ) -> Result<Self, Violation> {
         let mut sim = start(seed, mutations, |scenario| {
-            // With scopes, a listing leaves the chain for the bulk lane.
+            // With scopes, a listing leaves the commit pipeline for the bulk lane.
             if sources == LISTINGS {
                 scenario.previous_release = [0].into();
             }
@@ -165,77 +165,77 @@ fn check_log(log: &[Reply], replies: &Replies) -> Check {
     Ok(())
 }
 
-/// A write from outside the chain lands in its middle. The commits behind it fail, and their scripts run again.
-pub(crate) fn a_write_inside_a_chain(seed: u64, mutations: Mutations) -> Check {
-    write_from_outside(Chain::new(seed, LONG_CHAINS, false, mutations)?)
+/// A write from outside the commit pipeline lands in its middle. The commits behind it fail, and their scripts run again.
+pub(crate) fn a_write_between_pipelined_commits(seed: u64, mutations: Mutations) -> Check {
+    write_from_outside(CommitPipeline::new(seed, DEEP_PIPELINES, false, mutations)?)
 }
 
 /// The same while listings wait for the commits that fail.
-pub(crate) fn listings_behind_a_failed_chain(seed: u64, mutations: Mutations) -> Check {
-    write_from_outside(Chain::new(seed, LISTINGS, false, mutations)?)
+pub(crate) fn listings_behind_a_failed_commit(seed: u64, mutations: Mutations) -> Check {
+    write_from_outside(CommitPipeline::new(seed, LISTINGS, false, mutations)?)
 }
 
-fn write_from_outside(mut chain: Chain) -> Check {
+fn write_from_outside(mut pipeline: CommitPipeline) -> Check {
     for gateway in 0..GATEWAYS {
-        let replies = Rc::clone(&chain.replies);
-        connect(&mut chain.sim, gateway, |mut io| async move {
+        let replies = Rc::clone(&pipeline.replies);
+        connect(&mut pipeline.sim, gateway, |mut io| async move {
             let count = succeed(&mut io, vec![command("INCR {b}count")]).await?;
             replies.borrow_mut().add_count(&count)
         });
-        // For a second after a conflict, jobs take turns instead of chaining.
-        chain.sim.pass(1_300 * MILLIS)?;
+        // For a second after a conflict, jobs take turns instead of pipelining their commits.
+        pipeline.sim.pass(1_300 * MILLIS)?;
     }
-    chain.finish()
+    pipeline.finish()
 }
 
 /// The executor gets its leader's answers out of order, so a read may show a commit that it believes to be in flight.
-pub(crate) fn late_verdicts_in_a_chain(seed: u64, mutations: Mutations) -> Check {
-    let mut chain = Chain::new(seed, LONG_CHAINS, true, mutations)?;
-    let leader = chain.sim.world.leading_host();
-    let executor = chain.executor();
-    chain.sim.world.net.inject(leader, executor, LinkFault::Lossy(100_000));
-    chain.sim.pass(2 * SECONDS)?;
-    chain.finish()
+pub(crate) fn late_verdicts_of_pipelined_commits(seed: u64, mutations: Mutations) -> Check {
+    let mut pipeline = CommitPipeline::new(seed, DEEP_PIPELINES, true, mutations)?;
+    let leader = pipeline.sim.world.leading_host();
+    let executor = pipeline.executor();
+    pipeline.sim.world.net.inject(leader, executor, LinkFault::Lossy(100_000));
+    pipeline.sim.pass(2 * SECONDS)?;
+    pipeline.finish()
 }
 
 /// Commits reach the leader late, so a listing may overtake them.
 pub(crate) fn listings_behind_late_commits(seed: u64, mutations: Mutations) -> Check {
-    let mut chain = Chain::new(seed, LISTINGS, true, mutations)?;
-    let leader = chain.sim.world.leading_host();
-    let executor = chain.executor();
-    chain.sim.world.net.inject(executor, leader, LinkFault::Lossy(200_000));
-    chain.sim.pass(3 * SECONDS)?;
-    chain.finish()
+    let mut pipeline = CommitPipeline::new(seed, LISTINGS, true, mutations)?;
+    let leader = pipeline.sim.world.leading_host();
+    let executor = pipeline.executor();
+    pipeline.sim.world.net.inject(executor, leader, LinkFault::Lossy(200_000));
+    pipeline.sim.pass(3 * SECONDS)?;
+    pipeline.finish()
 }
 
 /// The executor hears nothing for longer than the timeout, while its commits apply.
-pub(crate) fn unknown_outcomes_in_a_chain(seed: u64, mutations: Mutations) -> Check {
-    let mut chain = Chain::new(seed, LONG_CHAINS, true, mutations)?;
-    let executor = chain.executor();
-    chain.sim.world.daemons().for_each(|daemon| chain.sim.world.net.cut(daemon, executor));
-    chain.sim.pass(2 * SECONDS)?;
-    chain.finish()
+pub(crate) fn unknown_outcomes_of_pipelined_commits(seed: u64, mutations: Mutations) -> Check {
+    let mut pipeline = CommitPipeline::new(seed, DEEP_PIPELINES, true, mutations)?;
+    let executor = pipeline.executor();
+    pipeline.sim.world.daemons().for_each(|daemon| pipeline.sim.world.net.cut(daemon, executor));
+    pipeline.sim.pass(2 * SECONDS)?;
+    pipeline.finish()
 }
 
-/// The leader is cut off from its followers, which have only the start of the chain.
-pub(crate) fn a_leader_change_in_a_chain(seed: u64, mutations: Mutations) -> Check {
-    let mut chain = Chain::new(seed, LONG_CHAINS, true, mutations)?;
-    let leader = chain.sim.world.leading_host();
-    keep_links(&mut chain.sim, |from, to| from != leader && to != leader);
-    chain.sim.pass(3 * SECONDS)?;
-    chain.finish()
+/// The leader is cut off from its followers, which have only the start of the commit pipeline.
+pub(crate) fn a_leader_change_between_commits(seed: u64, mutations: Mutations) -> Check {
+    let mut pipeline = CommitPipeline::new(seed, DEEP_PIPELINES, true, mutations)?;
+    let leader = pipeline.sim.world.leading_host();
+    keep_links(&mut pipeline.sim, |from, to| from != leader && to != leader);
+    pipeline.sim.pass(3 * SECONDS)?;
+    pipeline.finish()
 }
 
 /// A split separates the keys of the commits in flight.
-pub(crate) fn a_split_in_a_chain(seed: u64, mutations: Mutations) -> Check {
-    let mut chain = Chain::new(seed, LONG_CHAINS, true, mutations)?;
-    split(&mut chain.sim)?;
-    chain.sim.pass(SECONDS)?;
-    chain.finish()
+pub(crate) fn a_split_between_pipelined_commits(seed: u64, mutations: Mutations) -> Check {
+    let mut pipeline = CommitPipeline::new(seed, DEEP_PIPELINES, true, mutations)?;
+    split(&mut pipeline.sim)?;
+    pipeline.sim.pass(SECONDS)?;
+    pipeline.finish()
 }
 
-/// Until its predecessors are applied, a chained commit seems to change nothing. It must still respect the memory limit.
-pub(crate) fn a_chain_into_a_full_store(seed: u64, mutations: Mutations) -> Check {
+/// Until its predecessors are applied, a pipelined commit seems to change nothing. It must still respect the memory limit.
+pub(crate) fn pipelined_commits_into_a_full_store(seed: u64, mutations: Mutations) -> Check {
     const LIMIT: u64 = 128 << 10;
     let mut sim = start(seed, mutations, |scenario| scenario.memory_limit = Some(LIMIT))?;
     let leader = sim.world.leading_host();

@@ -1,9 +1,9 @@
-//! The commits in flight on which later jobs may build (docs/internals/redis.md#chains).
+//! The commits in flight on which later jobs may build (docs/internals/redis.md#pipelined-commits).
 //!
 //! A job starts as soon as the previous job on its keys, its *predecessor*, has sent its commit. It reads the applied
 //! state, and lays the predecessor's writes over it (`daemon/commands/src/view/overlay.rs`). Lengths and ranks stay exact,
 //! because a view knows whether each changed row existed. The replicas fail the commit unless its predecessors have
-//! applied (`daemon/store/src/machine/chain.rs`).
+//! applied (`daemon/store/src/machine/pipelining.rs`).
 //!
 //! ```text
 //! job 1   read  evaluate  commit ------------------> applied  replies
@@ -11,15 +11,15 @@
 //! job 3                                   read  evaluate  commit after 2 ------------> applied  replies
 //! ```
 //!
-//! A failed commit has no effect, and its units run again. The job at the start of the chain returns to the front of its
-//! queues, and takes a turn.
+//! A failed commit has no effect, and its units run again. The job at the start of the pipeline returns to the front of
+//! its queues, and takes a turn.
 //!
 //! | Rule | Reason |
 //! |---|---|
 //! | A job that writes nothing commits its conditions before it answers | Its replies may show writes that never apply |
 //! | A job is discarded when a predecessor fails or has an unknown outcome, unless its own commit is in flight | That commit may apply, so the job must learn its own outcome |
 //! | A job waits for its predecessors before it lists keys, searches for claims or returns a fencing token | Those come from the applied state |
-//! | A leader whose store is full refuses a chained commit. The job waits, and commits again | Beyond the limit, a leader admits only what a trial on the applied state shows to be harmless |
+//! | A leader whose store is full refuses a pipelined commit. The job waits, and commits again | Beyond the limit, a leader admits only what a trial on the applied state shows to be harmless |
 //! | A commit's writes are laid only over the version that it has read | A later read may include them already |
 //!
 //! No job builds on a commit whose job has a turn, has searched for claims, has unfinished units, patches a long string,
@@ -33,8 +33,8 @@ use haystack_client_core::{Client, OpId};
 use haystack_commands::view::View;
 use haystack_instrument::mutated;
 use haystack_wire::ids::{SessionId, Version};
-use haystack_wire::message::chain::{Predecessor, placeholder};
 use haystack_wire::message::data::UNCOMMITTED;
+use haystack_wire::message::pipelining::{Predecessor, placeholder};
 use haystack_wire::message::rows::{Index, Select, Selection};
 
 use super::backend::Backend;
@@ -43,7 +43,7 @@ use super::unit::Name;
 use crate::IdMap;
 
 /// The most commits in flight on one key. Further units wait, and so share a commit.
-const CHAIN_LENGTH_MAX: usize = 4;
+const PIPELINE_DEPTH_MAX: usize = 4;
 
 #[derive(Debug)]
 struct Commit {
@@ -67,7 +67,7 @@ pub(super) struct News {
 
 /// A commit is named by the ID of its job.
 #[derive(Debug, Default)]
-pub(super) struct Chain {
+pub(super) struct CommitPipeline {
     commits: IdMap<u64, Commit>,
     /// For each key, the commits that write it, oldest first. Each has the version of the key that it has read.
     writers: BTreeMap<Bytes, Vec<(u64, Option<Version>)>>,
@@ -75,7 +75,7 @@ pub(super) struct Chain {
     pub(super) news: VecDeque<News>,
 }
 
-impl Chain {
+impl CommitPipeline {
     pub(super) fn add(
         &mut self,
         client: &Client,
@@ -133,9 +133,9 @@ impl Chain {
         self.writers.contains_key(key)
     }
 
-    /// Whether the keys of a job's commit have room for another, if it is in the chain.
+    /// Whether the keys of a job's commit have room for another, if it is in the pipeline.
     pub(super) fn has_room_after(&self, job: u64) -> Option<bool> {
-        let has_room = |key| self.writers.get(key).is_none_or(|all| all.len() < CHAIN_LENGTH_MAX);
+        let has_room = |key| self.writers.get(key).is_none_or(|all| all.len() < PIPELINE_DEPTH_MAX);
         self.commits.get(&job).map(|commit| commit.view.written_keys().all(has_room))
     }
 
@@ -179,7 +179,7 @@ impl Chain {
         seen: &mut Seen,
     ) -> Option<u64> {
         for (job, read) in self.writers.get(key)? {
-            if *read == seen.version() || mutated!(backend, ChainMixesVersions) {
+            if *read == seen.version() || mutated!(backend, PipeliningMixesVersions) {
                 seen.lay_over(*job, &self.commits[job].view, key);
             }
         }

@@ -1,4 +1,4 @@
-//! Ties a transaction to its predecessors (docs/internals/redis.md#chains).
+//! Ties a transaction to its predecessors (docs/internals/redis.md#pipelined-commits).
 //!
 //! A gateway may evaluate a transaction on the writes of an earlier one that is still in flight, its *predecessor*. The
 //! version of those writes is not known yet, so the keys get a *placeholder* version, which no stored value has. The
@@ -15,8 +15,8 @@
 //! | A split separates the keys | The other partition knows no placeholder |
 
 use haystack_instrument::mutation::mutate;
-use haystack_wire::message::chain::{Predecessor, placeholder};
 use haystack_wire::message::data::{Condition, Decision, Test, Transaction, UNCOMMITTED};
+use haystack_wire::message::pipelining::{Predecessor, placeholder};
 
 use super::Store;
 use super::mutations::drop_tests;
@@ -38,7 +38,7 @@ impl Store {
                 }
             }
             _ => {
-                mutate!(self.limits(), ChainPredecessorUnchecked => return drop_tests(transaction, label));
+                mutate!(self.limits(), PipeliningIgnoresPredecessor => return drop_tests(transaction, label));
                 // No stored value has this version.
                 let test = Test::Version(UNCOMMITTED);
                 let key = transaction.home().map(|(key, _)| key.clone());
