@@ -12,13 +12,13 @@ use crate::slot::slot_of;
 pub const COMMON_PREFIX: &str = "{haystack.db";
 /// A loaded script is stored under this prefix plus its hash. The hash tag keeps all scripts in one partition.
 pub const SCRIPT_PREFIX: &str = "{haystack}.script.";
-/// The start of the keys that keep popped elements for redelivery (daemon/commands/src/claims.rs).
-pub const CLAIMS_PREFIX: &str = "{haystack.claims.";
+/// The start of the keys that keep popped elements for redelivery (daemon/commands/src/unacked.rs).
+pub const UNACKED_PREFIX: &str = "{haystack.claims.";
 /// The start of the temporary keys under which `haystackctl` builds large collections.
 pub const DRAFT_PREFIX: &str = "{haystack.draft.";
 /// The prefixes that feature level 4 reserves for databases 1 to 15 and for the Redis port's own keys. Users of
 /// earlier releases may have stored any other name, so a new prefix needs a new level.
-pub const LEVEL_4_PREFIXES: &[&str] = &[CLAIMS_PREFIX, COMMON_PREFIX, DRAFT_PREFIX, "{haystack.pubsub."];
+pub const LEVEL_4_PREFIXES: &[&str] = &[UNACKED_PREFIX, COMMON_PREFIX, DRAFT_PREFIX, "{haystack.pubsub."];
 /// The start of all reserved prefixes.
 const RESERVED_START: &str = "{haystack";
 /// The letters put each database into a different sixteenth of the slots. These prefixes are permanent.

@@ -1,10 +1,10 @@
 //! Stored keys that are no user's keys of database 0, and how tools treat them.
 
-use crate::database::{CLAIMS_PREFIX, DRAFT_PREFIX, LEVEL_4_PREFIXES};
+use crate::database::{DRAFT_PREFIX, LEVEL_4_PREFIXES, UNACKED_PREFIX};
 
 /// The start of all internal keys.
 const START: &[u8] = b"{haystack.";
-/// The length of the gateway's ID, which lies between the hash tag and the queue in the key of its claims.
+/// The length of the gateway's ID, which lies between the hash tag and the queue in the key of its unacknowledged deliveries.
 const GATEWAY_ID_BYTES: usize = 16;
 
 /// Whether the key holds an unfinished collection, which dumps and backups leave out.
@@ -22,9 +22,9 @@ pub fn is_listed(prefix: &[u8], key: &[u8]) -> bool {
     key.starts_with(prefix) && (prefix.starts_with(START) || !is_internal(key))
 }
 
-/// The key of the queue whose unacknowledged elements `key` holds, if it is a key of redelivery claims.
-pub fn claimed_queue(key: &[u8]) -> Option<&[u8]> {
-    key.strip_prefix(CLAIMS_PREFIX.as_bytes())?
+/// The key of the queue whose unacknowledged elements `key` holds, if it is a key of redelivery.
+pub fn unacked_queue(key: &[u8]) -> Option<&[u8]> {
+    key.strip_prefix(UNACKED_PREFIX.as_bytes())?
         .splitn(2, |byte| *byte == b'}')
         .nth(1)?
         .get(GATEWAY_ID_BYTES..)
@@ -36,9 +36,9 @@ mod tests {
 
     #[test]
     fn a_short_prefix_lists_no_internal_key() {
-        let claims = b"{haystack.claims.abcde}0123456789abcdef{a}jobs";
-        assert_eq!(claimed_queue(claims), Some(&b"{a}jobs"[..]));
-        for key in [&claims[..], b"{haystack.db01.fa}k", b"{haystack.draft.7}k"] {
+        let unacked = b"{haystack.claims.abcde}0123456789abcdef{a}jobs";
+        assert_eq!(unacked_queue(unacked), Some(&b"{a}jobs"[..]));
+        for key in [&unacked[..], b"{haystack.db01.fa}k", b"{haystack.draft.7}k"] {
             assert!(!is_listed(b"", key) && !is_listed(b"{hay", key) && is_listed(START, key));
         }
         assert!(is_listed(b"", b"{haystack.mine}"));

@@ -43,7 +43,6 @@
 //! | Watch history | The recent changes that a partition keeps for its watchers |
 
 pub mod address;
-pub mod claims;
 pub mod database;
 pub mod history;
 pub mod ids;
@@ -57,6 +56,7 @@ pub mod slot;
 pub mod sorted;
 pub mod storage;
 pub mod tally;
+pub mod unacked;
 
 pub use haystack_base::time::Instant;
 pub use haystack_base::{cache, codec, queue, rng, rope, time};

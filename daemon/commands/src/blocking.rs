@@ -15,13 +15,13 @@ use haystack_wire::layout::stream::Metadata;
 use haystack_wire::message::rows::{End, Type};
 use serde::{Deserialize, Serialize};
 
-use crate::claims::{Element, Source, store_claims};
 use crate::context::{Context, timeout};
 use crate::families::stream::read::{self, ReadOptions};
 use crate::family::{Internal, Keys, Request};
 use crate::locked::Locked;
 use crate::op::Op;
 use crate::protocol::Reply;
+use crate::unacked::{Element, Source, store_unacked};
 use crate::view::{Need, View};
 
 /// A longer timeout counts as none.
@@ -198,10 +198,10 @@ pub struct Attempt {
     pub has_waited: bool,
     /// The indexes of the keys whose elements belong to clients that have waited longer.
     pub reserved: Vec<usize>,
-    /// With redelivery, the key that stores the claims for each awaited key.
-    pub claim_keys: Vec<Bytes>,
-    /// The number of the first claim that the attempt may store.
-    pub first_claim: u64,
+    /// With redelivery, the key that stores the unacknowledged deliveries for each awaited key.
+    pub unacked_keys: Vec<Bytes>,
+    /// The number of the first unacknowledged delivery that the attempt may store.
+    pub first_delivery: u64,
     /// Shared with the connection that waits.
     #[serde(skip)]
     pub progress: Locked<Progress>,
@@ -222,15 +222,15 @@ fn add_elements(replies: &[Reply], end: End, ttl_ms: Option<u64>, elements: &mut
 }
 
 impl Attempt {
-    /// Whether only the attempt's findings tell how many claims to requeue if its outcome is forgotten.
-    pub fn may_claim_several(&self) -> bool {
-        !self.claim_keys.is_empty() && matches!(self.command.request.definition.keys, Keys::Counted(_))
+    /// Whether only the attempt's findings tell how many unacknowledged deliveries to requeue if its outcome is forgotten.
+    pub fn may_deliver_several(&self) -> bool {
+        !self.unacked_keys.is_empty() && matches!(self.command.request.definition.keys, Keys::Counted(_))
     }
 
-    /// The operation that runs this attempt on the command's keys and claim keys.
+    /// The operation that runs this attempt on the command's keys and delivery keys.
     pub fn into_op(self) -> Op {
         let Request { definition, context, ref keys, .. } = *self.command.request;
-        let keys = [&keys[..], &self.claim_keys].concat();
+        let keys = [&keys[..], &self.unacked_keys].concat();
         Op::Family(Arc::new(Request::internal(definition, keys, context, self)))
     }
 
@@ -254,8 +254,8 @@ impl Attempt {
         if let (Reply::Array(items), Some(end), Some(first)) = (&reply, command.pops, first) {
             let (_, elements) = popped.insert((first, Vec::new()));
             add_elements(items.get(1..).unwrap_or_default(), end, ttl_ms, elements);
-            if let Some(key) = self.claim_keys.get(first) {
-                store_claims(view, key, self.first_claim, elements);
+            if let Some(key) = self.unacked_keys.get(first) {
+                store_unacked(view, key, self.first_delivery, elements);
             }
         }
         let is_empty = matches!(reply, Reply::Nil | Reply::NilArray);

@@ -18,7 +18,6 @@
 pub mod access;
 mod blind_write;
 pub mod blocking;
-pub mod claims;
 pub mod context;
 pub mod copies;
 mod encoding;
@@ -37,4 +36,5 @@ pub mod pubsub;
 pub mod script;
 pub mod stateless;
 pub mod table;
+pub mod unacked;
 pub mod view;

@@ -37,7 +37,7 @@ pub const KEYS_MAX: usize = haystack_wire::message::data::KEYS_MAX;
 pub const BLOCKED_BYTES_MAX: usize = 64 << 20;
 /// The bytes that each awaited key adds to a blocked command.
 pub const BLOCKED_KEY_BYTES: usize = 512;
-/// Blocking pops pause while a gateway has this many bytes of elements to put back, or of claims to clear.
+/// Blocking pops pause while a gateway has this many bytes of elements to put back, or of unacknowledged deliveries to clear.
 pub const RETURNED_BYTES_MAX: usize = 64 << 20;
 /// The commands that even the smallest daemon allows in one transaction.
 const COMMANDS_MIN: usize = 2 * KEYS_MAX;

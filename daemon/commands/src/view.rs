@@ -11,7 +11,6 @@
 
 mod bounds;
 mod cells;
-mod claim_changes;
 mod collection;
 pub mod costs;
 mod cuts;
@@ -28,6 +27,7 @@ mod sparse;
 mod stored;
 mod strings;
 mod supply;
+mod unacked_changes;
 mod uses;
 
 use std::collections::BTreeMap;
@@ -43,7 +43,6 @@ use crate::limits::Limits;
 use crate::protocol::{Reply, WRONG_TYPE};
 pub(crate) use bounds::over_limit;
 use cells::Cells;
-pub(crate) use claim_changes::ClaimChanges;
 pub(crate) use collection::{Collection, row_bytes};
 pub use journal::Effects;
 pub use listings::{Listed, Listing, Listings};
@@ -55,6 +54,7 @@ use removal::Removal;
 pub use sparse::Sparse;
 pub use stored::Stored;
 pub use supply::Supply;
+pub(crate) use unacked_changes::UnackedChanges;
 pub use uses::Uses;
 
 /// Copying or comparing this many bytes counts as the work of one row.
@@ -283,9 +283,9 @@ pub struct View {
     pub outbox: Outbox,
     /// The cached keys that the commands have used.
     pub uses: Uses,
-    /// With redelivery, what the writes so far mean for the claims on their keys.
+    /// With redelivery, what the writes so far mean for the unacknowledged deliveries of their keys.
     #[serde(skip)]
-    pub claim_changes: Option<ClaimChanges>,
+    pub unacked_changes: Option<UnackedChanges>,
     /// The memory that the commands have used.
     #[serde(skip)]
     pub meter: Meter,
@@ -484,7 +484,7 @@ impl View {
 
     /// Every change goes through here. It may come from an untrusted interpreter, or follow a wrong guess.
     fn apply(&mut self, key: &Bytes, write: Write) {
-        self.note_claim_change(key, &write);
+        self.note_unacked_change(key, &write);
         if matches!(write, Write::Delete) && self.get(key).is_none() {
             return self.delete_absent(key);
         }

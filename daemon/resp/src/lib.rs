@@ -19,8 +19,8 @@
 //!
 //! | Term | Meaning |
 //! |---|---|
-//! | Claim | The stored copy of a popped element, which returns to its queue unless the client consumes it |
-//! | Claim lease | The version of a gateway's list of claims, which it keeps changing to show that it runs |
+//! | Unacknowledged delivery | The stored copy of a popped element, which returns to its queue unless the client consumes it. Names say `unacked` |
+//! | Delivery lease | The version of a gateway's list of unacknowledged deliveries, which it keeps changing to show that it runs |
 //! | Consumer group | Redis's group of readers of a stream |
 //! | Early unit | A unit that starts before the previous one of its connection has its reply |
 //! | Executor | The part of a gateway that runs units |

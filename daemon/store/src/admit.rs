@@ -2,10 +2,10 @@
 
 mod balance;
 mod calls;
-mod claims;
 mod draining;
 mod edits;
 mod large;
+mod unacked;
 
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;

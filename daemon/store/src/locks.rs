@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_instrument::mutation::mutated;
-use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::database::UNACKED_PREFIX;
 use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::caches::Scope;
 use haystack_wire::message::data::{Call, KEYS_MAX, TransactionId, Update, Wanted};
@@ -40,12 +40,12 @@ impl Locks<'_> {
         self.0.row(Table::Locks, key).is_some_and(|row| row.version.index < end)
     }
 
-    /// A locked key in these scopes, or among the claims on their keys.
+    /// A locked key in these scopes, or among the unacknowledged deliveries of their keys.
     pub fn first_in(self, scopes: &[Scope]) -> Option<Bytes> {
         let locks = self.0.table(Table::Locks);
-        let of_claims = || locks.range(CLAIMS_PREFIX.as_bytes(), None).find(|row| covers(scopes, &row.key));
+        let of_unacked = || locks.range(UNACKED_PREFIX.as_bytes(), None).find(|row| covers(scopes, &row.key));
         let first = scopes.iter().find_map(|scope| scopes::walk(locks, scope, &[]).next());
-        first.or_else(of_claims).map(|row| row.share_key())
+        first.or_else(of_unacked).map(|row| row.share_key())
     }
 
     /// The transactions whose lock timeout has passed at `time`, with their locked keys. The home of a large commit

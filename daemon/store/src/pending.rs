@@ -43,8 +43,8 @@ pub struct Pending {
     pub posts: u64,
     /// The rows that the pending entries may change.
     pub rows: u64,
-    /// The queues on which the pending entries may store claims. It is outdated while `rows` is 0.
-    pub(super) claimed: KeyFilter,
+    /// The queues on which the pending entries may store unacknowledged deliveries. It is outdated while `rows` is 0.
+    pub(super) unacked_queues: KeyFilter,
     /// The pending entries' admissions, in log order.
     entries: VecDeque<Admission>,
     /// How many of the first entries are in the index.

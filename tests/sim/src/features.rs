@@ -183,7 +183,7 @@ features! {
     /// Job queues with blocking pops.
     Queues = "queues", 55 %, needs [Redis],
         sets "", shown by "redis/jobs_delivered";
-    /// Blocking pops store claims.
+    /// Blocking pops store unacknowledged deliveries.
     Redelivery = "redelivery", 65 %, needs [Queues],
         sets "resp_redeliver", shown by "redis/jobs_delivered";
     /// Consumer groups.

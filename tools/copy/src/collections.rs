@@ -7,15 +7,15 @@ pub(crate) mod spool;
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
 use haystack_client::{BlockingClient, ClientError, Connection, Error, ListOptions};
-use haystack_wire::database::CLAIMS_PREFIX;
-use haystack_wire::internal::claimed_queue;
+use haystack_wire::database::UNACKED_PREFIX;
+use haystack_wire::internal::unacked_queue;
 
 /// The stored keys of the queues whose popped elements are kept for redelivery. A queue may occur several times.
-pub(crate) fn claimed_queues(
+pub(crate) fn unacked_queues(
     client: &BlockingClient,
 ) -> impl Iterator<Item = Result<Bytes, ClientError>> + use<> {
-    let claims = client.list_with(ListOptions::prefix(CLAIMS_PREFIX).keys_only());
-    claims.filter_map(|entry| entry.map(|it| claimed_queue(&it.key).map(Bytes::copy_from_slice)).transpose())
+    let unacked = client.list_with(ListOptions::prefix(UNACKED_PREFIX).keys_only());
+    unacked.filter_map(|entry| entry.map(|it| unacked_queue(&it.key).map(Bytes::copy_from_slice)).transpose())
 }
 
 /// Sends a request and waits for its answer. Late answers to abandoned requests are skipped.

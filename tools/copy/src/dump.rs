@@ -6,11 +6,11 @@ use std::io::{self, BufWriter, IsTerminal as _, Write};
 
 use haystack_client::core::data::cursor::{After, Cursor};
 use haystack_client::{Entry, Error, ListOptions, PartitionMap, SlotRange, Version};
-use haystack_wire::claims::claims_prefix;
 use haystack_wire::database::Database;
-use haystack_wire::internal::{claimed_queue, is_listed};
+use haystack_wire::internal::{is_listed, unacked_queue};
 use haystack_wire::level::Level;
 use haystack_wire::message::data::{Item, Listed, TypedEntry};
+use haystack_wire::unacked::unacked_prefix;
 
 use super::collections::reader::ReadError;
 use super::lines::{self, DumpWriter, Naming, Record};
@@ -78,10 +78,10 @@ pub fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
     let lacks = |entry: &Entry| {
         entry.collection.is_some()
             && !is_listed(prefix, &entry.key)
-            && claimed_queue(&entry.key).is_some_and(|queue| is_listed(prefix, queue))
+            && unacked_queue(&entry.key).is_some_and(|queue| is_listed(prefix, queue))
     };
-    let claims = list(&claims_prefix(prefix)).filter(|entry| entry.as_ref().map_or(true, lacks));
-    let mut entries = list(prefix).chain(claims).peekable();
+    let unacked = list(&unacked_prefix(prefix)).filter(|entry| entry.as_ref().map_or(true, lacks));
+    let mut entries = list(prefix).chain(unacked).peekable();
     let mut connection = context.open()?;
     let mut page = Page::default();
     let mut bytes = 0;

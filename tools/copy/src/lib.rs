@@ -39,4 +39,4 @@ pub use collections::reader;
 pub use fate::{Fate, Settled};
 use haystack_console::{clock, context, cue, failure, meter, output, signals};
 use haystack_status::units;
-pub use writer::claims::{JOBS_RETURN, delete_claims, holds_claims};
+pub use writer::unacked::{JOBS_RETURN, delete_unacked, holds_unacked};

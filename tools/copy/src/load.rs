@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use haystack_client::Connection;
 use haystack_wire::database::Database;
 
-use super::writer::claims::{Claims, JOBS_RETURN};
+use super::writer::unacked::{JOBS_RETURN, Unacked};
 use super::writer::{Mode, Writer};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -93,7 +93,7 @@ pub fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     let interrupt = signals::stop_after_report()?;
     let mut progress = Progress::new(size);
     let mut writer = Writer::new(Mode::Overwrite);
-    writer.claims = Some(Claims::default());
+    writer.unacked = Some(Unacked::default());
     let mut report = Loader::new(&mut connection, input::start(source.reader, source.parser), &mut progress)
         .with_database(asked.db)
         .until(&interrupt)
@@ -111,7 +111,7 @@ pub fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
         say(&format!("warning: {name} has no records; check that its export succeeded"));
     }
     say(&report.text(stop.as_ref(), &name));
-    if writer.claims.is_some_and(|claims| claims.has_written) {
+    if writer.unacked.is_some_and(|unacked| unacked.has_written) {
         say(JOBS_RETURN);
     }
     if context.json {

@@ -1,11 +1,12 @@
 //! Writes keys of any type. Each key appears atomically, even a collection that arrives in many records.
 //!
-//! Every record is a [`Flight`] in a [`Pipeline`]. The [`Writer`] adds what spans several records: drafts and claims.
+//! Every record is a [`Flight`] in a [`Pipeline`]. The [`Writer`] adds what spans several records: drafts and
+//! unacknowledged deliveries.
 
-pub(crate) mod claims;
 pub(crate) mod draft;
 pub(crate) mod flight;
 pub(crate) mod pipeline;
+pub(crate) mod unacked;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -20,10 +21,10 @@ use haystack_wire::message::rows::Type;
 
 use crate::collections::random;
 use crate::lines::Record;
-use claims::Claims;
 use draft::Draft;
 use flight::{Flight, Stage};
 use pipeline::{Pipe, Pipeline, Window};
+use unacked::Unacked;
 
 /// The limits for transactions. Other clients' requests queue behind them.
 const WINDOW: Window = Window { records: 256, bytes: 2 << 20 };
@@ -73,8 +74,8 @@ pub(crate) enum Outcome {
 #[derive(Default)]
 pub(crate) struct Writer {
     mode: Mode,
-    /// Without this, claims are written like any other list.
-    pub(crate) claims: Option<Claims>,
+    /// Without this, deliveries are written like any other list.
+    pub(crate) unacked: Option<Unacked>,
     /// The tests that keys must pass to be written. A key that fails its test is kept.
     pub(crate) conditions: HashMap<Bytes, Test>,
     /// Whether to check that no member appears in two records of a sorted set. That needs the right to read.
@@ -98,9 +99,9 @@ impl Writer {
 
     /// Writes records, in order for each key, and returns their outcomes. The pipe must have nothing else in flight.
     pub(crate) fn write(&mut self, pipe: &mut impl Pipe, records: &[Record], ttl: Ttl<'_>) -> Vec<Outcome> {
-        let Some(mut claims) = self.claims.take() else { return self.write_batch(pipe, records, ttl) };
-        let outcomes = claims.write(self, pipe, records, ttl);
-        self.claims = Some(claims);
+        let Some(mut unacked) = self.unacked.take() else { return self.write_batch(pipe, records, ttl) };
+        let outcomes = unacked.write(self, pipe, records, ttl);
+        self.unacked = Some(unacked);
         outcomes
     }
 
@@ -152,7 +153,7 @@ impl Writer {
     fn delete_abandoned(&mut self, pipe: &mut impl Pipe) {
         if !self.abandoned.is_empty() {
             // After a failure, the remaining drafts are left to expire.
-            drop(claims::delete(pipe.connection(), self.abandoned.drain(..)));
+            drop(unacked::delete(pipe.connection(), self.abandoned.drain(..)));
         }
     }
 

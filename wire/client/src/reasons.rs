@@ -32,8 +32,8 @@ pub(super) fn restore(work: &Work, outcome: &mut Outcome) {
 #[cold]
 fn decline_of(work: &Work) -> Option<Decline> {
     let of_options = |options: CommitOptions, is_guarded: bool| {
-        if !options.unclaimed.is_empty() {
-            Some(Decline::Claimed)
+        if !options.no_unacked.is_empty() {
+            Some(Decline::Unacked)
         } else if options.is_merged && (!is_guarded || options.turn.is_some()) {
             // A guard is unlikely to fail during a turn.
             Some(Decline::Watched)

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Call, Query, WATCH_WAIT_MAX_MS};
 use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::slot::slot_of;
+use haystack_wire::unacked::unacked_tag;
 
 use crate::calls::{keys_of, single, span, work_time};
 use crate::coordinator::{Coordinator, Phase};
@@ -111,7 +111,7 @@ impl Work {
             Self::Request(Request::Write(write)) => write.key().clone(),
             Self::Request(Request::Add(write)) => write.key.clone(),
             // Any key of the slot will do.
-            Self::Request(Request::Flush(flush)) => Bytes::copy_from_slice(&claims_tag(flush.slot)),
+            Self::Request(Request::Flush(flush)) => Bytes::copy_from_slice(&unacked_tag(flush.slot)),
             Self::Commit(coordinator) => coordinator.home_key(),
             Self::Large(run) => run.home_key().clone(),
             Self::Forward(forward) => forward.key.clone(),

@@ -368,8 +368,8 @@ impl Refusal {
 pub enum Decline {
     /// The commit [is merged](super::turn::CommitOptions::is_merged), and one of its keys is watched.
     Watched,
-    /// A key that the commit takes for [unclaimed](super::turn::CommitOptions::unclaimed) may have claims.
-    Claimed,
+    /// A key in the commit's [filter](super::turn::CommitOptions::no_unacked) may have unacknowledged deliveries.
+    Unacked,
     /// A key of the commit's [`Guard`](super::turn::Guard) may have been set.
     Guard,
     /// The commit [is immediate](super::turn::CommitOptions::is_immediate), and would wait or fail.

@@ -9,7 +9,7 @@ use super::format::{Format as _, Many, Plain};
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::database::{Database, reserved_prefix};
 use crate::ids::Slot;
-use crate::internal::claimed_queue;
+use crate::internal::unacked_queue;
 use crate::slot::SLOTS;
 
 /// The most scopes of one flush.
@@ -18,7 +18,7 @@ const SCOPES: Many<Plain> = Many::of(SCOPES_MAX, 2, Plain);
 /// The bit of the encoded slot that holds [`Flush::spares_locks`]. Without it, a flush has the bytes of feature level 8.
 const SPARES_LOCKS: u16 = 1 << 15;
 
-/// What a `Call::Flush` deletes: the keys of some scopes in one partition, and the claims on those keys.
+/// What a `Call::Flush` deletes: the keys of some scopes in one partition, and the unacknowledged deliveries of those keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Flush {
@@ -60,9 +60,9 @@ impl Flush {
     }
 }
 
-/// Whether a stored key lies in one of the scopes, or holds the claims on a key that does.
+/// Whether a stored key lies in one of the scopes, or holds the deliveries of a key that does.
 pub fn covers(scopes: &[Scope], key: &[u8]) -> bool {
-    let key = claimed_queue(key).unwrap_or(key);
+    let key = unacked_queue(key).unwrap_or(key);
     scopes.iter().any(|scope| is_in_scope(scope, key))
 }
 

@@ -31,8 +31,8 @@ pub struct CommitOptions {
     /// Whether the transaction takes elements out of a collection. It may then use up to half of a full node's overdraft, so
     /// that consumers can move or record what they take.
     pub is_draining: bool,
-    /// The call is declined if one of its keys matches this filter and may have [claims](crate::claims).
-    pub unclaimed: KeyFilter,
+    /// The call is declined if one of its keys matches this filter and may have [unacknowledged deliveries](crate::unacked).
+    pub no_unacked: KeyFilter,
 }
 
 /// The options that every envelope has.
@@ -69,7 +69,7 @@ impl Guard {
 ///
 /// - the byte 31, or the byte 30 and a `Guard`, whose positions ascend;
 /// - an optional `turn` of 8 bytes, and the flags `is_merged`, `is_immediate` and `is_draining`;
-/// - unless `unclaimed` is empty, the byte 29 and that filter as 8 bytes, in which each key sets two bits, whose
+/// - unless `no_unacked` is empty, the byte 29 and that filter as 8 bytes, in which each key sets two bits, whose
 ///   positions are the lowest and the highest six bits of the key's XXH3-64;
 /// - a `Prepare`, an `Execute` or an `ExecuteFor`, or from feature level 9 on a `Stage`. That enters the
 ///   [scopes](super::scope) of its `turn` without ending it, and is answered `Locked` instead of waiting.
@@ -84,14 +84,14 @@ pub struct Envelope {
 impl Envelope {
     /// A tag in the range of calls that no call has.
     const TAG: u8 = 31;
-    /// Another such tag. It precedes [`CommitOptions::unclaimed`], which is left out if it is empty.
+    /// Another such tag. It precedes [`CommitOptions::no_unacked`], which is left out if it is empty.
     const FILTER_TAG: u8 = 29;
 
     /// Encodes everything before the call, and reserves room for the call.
     fn begin(guard: Option<&Guard>, options: CommitOptions, call_bytes: usize) -> Vec<u8> {
-        let CommitOptions { turn, is_merged, is_immediate, is_draining, unclaimed } = options;
+        let CommitOptions { turn, is_merged, is_immediate, is_draining, no_unacked } = options;
         let header = Header { turn, is_merged, is_immediate, is_draining };
-        let filter_bytes = if unclaimed.is_empty() { 0 } else { 1 + size_of::<KeyFilter>() };
+        let filter_bytes = if no_unacked.is_empty() { 0 } else { 1 + size_of::<KeyFilter>() };
         let mut bytes = Vec::with_capacity(
             1 + guard.map_or(0, Guard::encoded_len) + header.encoded_len() + filter_bytes + call_bytes,
         );
@@ -100,9 +100,9 @@ impl Envelope {
             guard.encode(&mut bytes);
         }
         header.encode(&mut bytes);
-        if !unclaimed.is_empty() {
+        if !no_unacked.is_empty() {
             bytes.push(Self::FILTER_TAG);
-            bytes.extend(unclaimed.0.to_be_bytes());
+            bytes.extend(no_unacked.0.to_be_bytes());
         }
         bytes
     }
@@ -146,13 +146,13 @@ impl Envelope {
             Guard::decode(&mut reader).ok()?;
         }
         let Header { turn, is_merged, is_immediate, is_draining } = Header::decode(&mut reader).ok()?;
-        let (unclaimed, call) = match reader.rest() {
+        let (no_unacked, call) = match reader.rest() {
             [Self::FILTER_TAG, rest @ ..] => {
                 rest.split_first_chunk().map(|(bits, call)| (KeyFilter(u64::from_be_bytes(*bits)), call))?
             }
             call => (KeyFilter::default(), call),
         };
-        let options = CommitOptions { turn, is_merged, is_immediate, is_draining, unclaimed };
+        let options = CommitOptions { turn, is_merged, is_immediate, is_draining, no_unacked };
         let call = command.slice_ref(call);
         let is_valid = Call::is_prepare(&call)
             || Call::is_execute(&call)

@@ -124,7 +124,7 @@ fn expire(args: &Arguments<'_>, time: Time) -> Result<Native, Reply> {
         (_, true, _) => Some(When::TtlBetween(0, ms.saturating_sub(1))),
         (.., true) => Some(When::TtlBetween(ms + 1, FOREVER - i64::from(xx))),
         _ if xx => Some(When::TtlBetween(0, FOREVER - 1)),
-        // Deleting an absent key would discard the claims on an emptied queue.
+        // Deleting an absent key would discard the unacknowledged deliveries from an emptied queue.
         _ => (ms <= 0).then_some(When::Present),
     };
     Ok(args.change(after(ms, date).map_or(Change::Delete, Change::Expire), Output::Count).when(condition))

@@ -393,8 +393,8 @@ mutations! {
         WaitIgnoresState,
         /// A blocking pop of unknown outcome is tried again instead of being resolved.
         PopRepeated,
-        /// A claim is cleared as soon as its pop is committed.
-        ClaimClearedEarly,
+        /// An unacknowledged delivery is cleared as soon as its pop is committed.
+        UnackedClearedEarly,
         /// A commit moves a consumer group past an entry without making the entry pending.
         DeliveryNotPending,
         /// A commit omits the removal of a consumer group's pending entries.

@@ -341,16 +341,16 @@ impl Requests {
                 Err(Refusal::Declined(Decline::Watched))
             }
             Ok(Admitted::Append(_))
-                if !options.unclaimed.is_empty()
+                if !options.no_unacked.is_empty()
                     && cx.replica.store().is_some_and(|store| {
-                        store.admitter().meets_claims(
+                        store.admitter().meets_unacked(
                             command,
-                            options.unclaimed,
+                            options.no_unacked,
                             self.proposals.reservations(),
                         )
                     }) =>
             {
-                Err(Refusal::Declined(Decline::Claimed))
+                Err(Refusal::Declined(Decline::Unacked))
             }
             Ok(Admitted::Append(_)) if Call::is_add(command) && self.meets_other_writers(cx, command) => {
                 Err(Refusal::Declined(Decline::BlindWrite))
@@ -486,10 +486,10 @@ impl Requests {
         let CommitOptions { is_merged, is_immediate, is_draining, .. } = options;
         // The log lacks the guard, so only the client can submit the call again if its entry meets a lock.
         let is_immediate = is_immediate || guard.is_some();
-        let checks_claims = !options.unclaimed.is_empty();
+        let checks_unacked = !options.no_unacked.is_empty();
         self.proposals.push(
             cx.now,
-            Proposal { index, reply_to, id, is_merged, is_immediate, is_draining, checks_claims },
+            Proposal { index, reply_to, id, is_merged, is_immediate, is_draining, checks_unacked },
             admission,
         );
         Ok(Some(index))
@@ -592,15 +592,15 @@ impl Requests {
     #[inline]
     pub(super) fn answer(&mut self, cx: &mut Context<'_>, index: LogIndex, outcome: Outcome) {
         let Some(proposal) = self.proposals.complete(index) else { return };
-        let Proposal { reply_to, id, is_merged, is_immediate, is_draining, checks_claims, .. } = proposal;
+        let Proposal { reply_to, id, is_merged, is_immediate, is_draining, checks_unacked, .. } = proposal;
         // `Overloaded` here means that a key was locked after the command was admitted. The entry had no effect, so
         // submit the command again.
         if matches!(outcome, Outcome::Refused(Refusal::Overloaded))
             && !is_immediate
             && let Some(Entry { body, .. }) = cx.replica.broadcast.entry(index)
         {
-            let unclaimed = if checks_claims { KeyFilter::ALL } else { KeyFilter::default() };
-            let options = CommitOptions { is_merged, is_draining, unclaimed, ..CommitOptions::default() };
+            let no_unacked = if checks_unacked { KeyFilter::ALL } else { KeyFilter::default() };
+            let options = CommitOptions { is_merged, is_draining, no_unacked, ..CommitOptions::default() };
             let command = Envelope::wrap(options, unstamp(body).map_or(body, |(_, command)| command));
             return resubmit(cx, reply_to, id, command);
         }

@@ -1,7 +1,7 @@
 //! Ends the connections of queue workers whose hosts have vanished, and keeps the probing of all connections current.
 //!
-//! Connections that hold claims get frequent keepalives and a `TCP_USER_TIMEOUT`. So do those that wait in a pop, or a
-//! returned element would visit each connection of a dead host in turn.
+//! Connections that hold unacknowledged deliveries get frequent keepalives and a `TCP_USER_TIMEOUT`. So do those that
+//! wait in a pop, or a returned element would visit each connection of a dead host in turn.
 //!
 //! Only the worker's kernel has to answer, so a worker may take any time to read or to finish its job.
 

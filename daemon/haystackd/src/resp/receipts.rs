@@ -3,7 +3,8 @@
 //! The end of its input does not tell, since it may have crossed a reply. But the client's kernel resets the connection if
 //! a closed socket has or gets unread data (RFC 1122, section 4.2.2.13), and otherwise acknowledges this side's close.
 //!
-//! With `resp_redeliver = "unread"`, the daemon clears a closed connection's claims only after that acknowledgement.
+//! With `resp_redeliver = "unread"`, the daemon clears a closed connection's unacknowledged deliveries only after that
+//! acknowledgement.
 
 use std::collections::BTreeMap;
 use std::net::Shutdown;

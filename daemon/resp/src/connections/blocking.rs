@@ -27,9 +27,9 @@ pub(super) struct BlockedClients {
     count: u64,
     /// The part of the execution layer that puts popped elements back.
     pub(super) returns: Returns,
-    /// With redelivery, the random number that distinguishes this gateway's claims.
-    claimant: u64,
-    /// With redelivery, each daemon's first gateway looks for expired claims.
+    /// With redelivery, the random number that distinguishes this gateway's unacknowledged deliveries.
+    unacked_owner: u64,
+    /// With redelivery, each daemon's first gateway looks for expired deliveries.
     orphans: Option<Orphans>,
     redelivers: bool,
     batches: bool,
@@ -41,7 +41,7 @@ impl BlockedClients {
     pub(super) fn new(config: &Config, thread: Thread, gateways: usize, rng: &mut Rng) -> Self {
         Self {
             returns: Returns::new(thread),
-            claimant: if config.redelivers { rng.u64() } else { 0 },
+            unacked_owner: if config.redelivers { rng.u64() } else { 0 },
             orphans: (config.redelivers && thread.index == 0).then(Orphans::new),
             redelivers: config.redelivers,
             batches: config.batches,
@@ -90,7 +90,7 @@ impl BlockedClients {
         Some(place.1)
     }
 
-    /// Continues the search for expired claims, if it has an answer or is due.
+    /// Continues the search for expired deliveries, if it has an answer or is due.
     pub(super) fn find_orphans(&mut self, backend: &mut Backend, answer: Option<(usize, Outcome)>) {
         if let Some(orphans) = &mut self.orphans
             && (answer.is_some() || orphans.due.is_some_and(|at| at <= backend.now))
@@ -157,8 +157,8 @@ impl Deliveries {
     /// Forgets the delivered elements. If the connection `is_closed`, puts the others back.
     pub(super) fn settle(&mut self, now: Instant, returns: &mut Returns, is_closed: bool) {
         let is_delivered = |(end, popped): &mut (u64, Popped)| match popped {
-            Popped::Unclaimed(..) => *end <= self.sent,
-            Popped::Claimed(..) => *end <= self.received,
+            Popped::Unstored(..) => *end <= self.sent,
+            Popped::Unacked(..) => *end <= self.received,
         };
         while let Some((_, popped)) = self.pending.pop_front_if(is_delivered) {
             self.bytes -= popped.bytes();

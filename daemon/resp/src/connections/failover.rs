@@ -5,7 +5,7 @@
 //! | State of the connection | When an isolated gateway closes it |
 //! |---|---|
 //! | Idle, subscribed, reading, or blocked without a pop in flight | At once |
-//! | A pop in flight | At once if a claim would return its element, and otherwise after `UNCERTAIN`. The gateway still resolves the pop when it is back in contact |
+//! | A pop in flight | At once if redelivery would return its element, and otherwise after `UNCERTAIN`. The gateway still resolves the pop when it is back in contact |
 //! | A write that was never sent | Without a reply, unless an earlier command of its pipeline has written |
 //! | A write of unknown outcome | After `UNCERTAIN`, and `NOTAPPLIED` for the rest of its pipeline |
 //! | After `WATCH` or `MULTI` | After `EXEC` has failed, or after a pause of 2 s. Some libraries would continue the transaction on a new connection |

@@ -704,7 +704,7 @@ mod tests {
 
     /// Otherwise `enforce_memory_limit` would evict the same connection forever.
     #[test]
-    fn eviction_frees_a_connection_that_holds_only_claims() {
+    fn eviction_frees_a_connection_that_holds_only_unacked_deliveries() {
         let now = Instant::ZERO;
         let address = SocketAddr::from(([127, 0, 0, 1], 7400));
         let client = core::Config::new(vec![address]);
@@ -714,7 +714,7 @@ mod tests {
         gateway.update(id, |connection, shared| {
             let key = vec![0; 60_000].into();
             shared.blocking.returns.hold(now, &key);
-            connection.deliveries.push(1, Popped::Claimed(key, 0..1));
+            connection.deliveries.push(1, Popped::Unacked(key, 0..1));
         });
         assert!(gateway.connections[&id].evictable_bytes() > 0);
         gateway.evict(id);

@@ -15,7 +15,6 @@ use haystack_commands::protocol::{Limit, LimitError, Reply};
 use haystack_instrument::mutate;
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
-use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR, SlotRange};
@@ -28,6 +27,7 @@ use haystack_wire::message::scope::Step;
 use haystack_wire::message::turn::CommitOptions;
 use haystack_wire::rng::Rng;
 use haystack_wire::slot::{SLOTS, slot_of};
+use haystack_wire::unacked::unacked_tag;
 
 use super::audience::Audience;
 use super::cursors::Cursors;
@@ -152,7 +152,7 @@ pub(crate) enum Reader {
     Probe(ConnectionId, u64),
     /// The count of keys for `INFO`.
     Census,
-    /// The search for expired claims.
+    /// The search for expired deliveries.
     Orphans,
 }
 
@@ -257,7 +257,7 @@ pub(crate) struct Backend {
     /// The node of this daemon.
     pub(crate) node: Option<NodeId>,
     pub(crate) obstacles: Obstacles,
-    /// Whether pops leave claims. Deleting a key must then also delete the claims on it.
+    /// Whether pops leave unacknowledged deliveries. Deleting a key must then also delete its deliveries.
     pub(crate) redelivers: bool,
     pub(super) cache_rules: Locked<CacheRules>,
     /// The cluster's feature level.
@@ -563,8 +563,8 @@ impl Backend {
 
     /// Asks whether bulk work is making progress in the partition of a slot.
     pub(super) fn inquire(&mut self, owner: Owner, slot: Slot, deadline: Instant) {
-        // The tag of a slot's claims is a key in that slot.
-        let inquiry = KeyRequest::Progress(Bytes::copy_from_slice(&claims_tag(slot)));
+        // The tag of a slot's deliveries is a key in that slot.
+        let inquiry = KeyRequest::Progress(Bytes::copy_from_slice(&unacked_tag(slot)));
         self.submit(owner, Request::Keys(inquiry), deadline);
     }
 

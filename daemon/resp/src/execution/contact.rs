@@ -29,11 +29,11 @@ use haystack_client_core::data::Request;
 use haystack_commands::limits::TIMEOUT;
 use haystack_instrument::mutate;
 use haystack_wire::Instant;
-use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::message::data::Wanted;
 use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::sorted::SortedMap;
+use haystack_wire::unacked::unacked_tag;
 
 use super::backend::{Backend, Owner};
 
@@ -187,7 +187,7 @@ impl Contact {
             return;
         }
         self.probes.insert(group, backend.now);
-        let key = Bytes::copy_from_slice(&claims_tag(slot));
+        let key = Bytes::copy_from_slice(&unacked_tag(slot));
         let keys = vec![Wanted { key, needs_value: false }];
         let request = Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
         backend.submit(Owner::Probe(group), request, backend.now + LOSS_TIME);

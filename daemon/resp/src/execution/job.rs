@@ -16,7 +16,6 @@
 //! A job answers its clients as soon as its commit is decided, while its keys in other partitions may still be locked.
 
 mod bulk;
-mod claims;
 mod commit;
 mod demands;
 mod effort;
@@ -34,6 +33,7 @@ mod read_ahead;
 mod receipts;
 mod scopes;
 mod turn;
+mod unacked;
 
 use std::time::Duration;
 
@@ -59,8 +59,6 @@ use super::task::Task;
 use super::unit::{Done, Kind, Method, Route, Unit, Watch};
 use crate::cache::Cache;
 pub(super) use bulk::fits_bulk_entry;
-use claims::ClaimSearch;
-pub(super) use claims::removed_keys;
 use effort::Effort;
 pub(super) use evaluation::Evaluation;
 use following::Link;
@@ -69,6 +67,8 @@ use lister::Lister;
 use memory::Memory;
 use scopes::{ScopeTask, Scopes};
 use turn::Turn;
+use unacked::UnackedSearch;
+pub(super) use unacked::removed_keys;
 
 /// After a conflict on a key, jobs that use it take a turn at once for this long.
 const CONTENDED_TIME: Duration = Duration::from_secs(1);
@@ -171,8 +171,8 @@ pub(super) enum Phase {
     Taking(ScopeTask),
     /// The job has nothing to write, and checks that its turn on scopes has lasted.
     Checking(ScopeTask),
-    /// The job looks for claims on the keys that it deletes.
-    Searching(Box<ClaimSearch>),
+    /// The job looks for unacknowledged deliveries of the keys that it deletes.
+    Searching(Box<UnackedSearch>),
     /// The job waits for its predecessors, and then repeats its pass.
     Following,
     Committing,
@@ -233,8 +233,8 @@ struct Attempt {
 pub(super) struct Fallbacks {
     /// Whether a commit was refused for lack of memory. Only then is it worth finding out what the edits replace.
     found_store_full: bool,
-    /// Whether the job finds claims itself, instead of having its commit refused for them.
-    searches_claims: bool,
+    /// Whether the job finds deliveries itself, instead of having its commit refused for them.
+    searches_unacked: bool,
     /// Whether the next script must run alone and without guesses, since either may be why a script was aborted.
     pub(super) is_suspect: bool,
     /// Whether a suspicion has been lifted before.
@@ -543,10 +543,10 @@ impl Job {
             }
             Phase::Taking(task) => self.on_taking(cx, task, outcome),
             Phase::Checking(task) => self.on_checking(cx, task, Some(outcome)),
-            Phase::Searching(search) => self.on_claims(cx, search, outcome),
-            Phase::Committing if matches!(outcome, Err(Failure::Declined(Decline::Claimed))) => {
+            Phase::Searching(search) => self.on_unacked(cx, search, outcome),
+            Phase::Committing if matches!(outcome, Err(Failure::Declined(Decline::Unacked))) => {
                 self.release(cx);
-                self.search_claims(cx)
+                self.search_unacked(cx)
             }
             _ => self.on_committed(cx, outcome),
         }

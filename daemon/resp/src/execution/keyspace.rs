@@ -9,14 +9,14 @@
 
 use bytes::Bytes;
 use haystack_commands::context::Context;
-use haystack_wire::claims::claims_prefix;
 use haystack_wire::database::{Database, SCRIPT_PREFIX, reserved_prefix};
 use haystack_wire::ids::Slot;
-use haystack_wire::internal::claimed_queue;
+use haystack_wire::internal::unacked_queue;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::caches::{PREFIX_BYTES_MAX, Scope};
 use haystack_wire::message::data::Pattern;
 use haystack_wire::message::flush::Flush;
+use haystack_wire::unacked::unacked_prefix;
 
 /// The names in one database that begin with one prefix.
 #[derive(Clone, Debug)]
@@ -24,8 +24,8 @@ pub(super) struct KeyRange {
     pub(super) database: Database,
     /// The prefix of the stored keys.
     pub(super) prefix: Bytes,
-    /// Whether the range holds claims instead of names.
-    pub(super) is_of_claims: bool,
+    /// Whether the range holds unacknowledged deliveries instead of names.
+    pub(super) is_of_unacked: bool,
 }
 
 /// The keys that a user can see in some databases.
@@ -55,7 +55,7 @@ impl Keyspace {
             prefixes.iter().map(move |it| KeyRange {
                 database,
                 prefix: database.key(it),
-                is_of_claims: false,
+                is_of_unacked: false,
             })
         };
         Self { ranges: databases.flat_map(ranges).collect(), is_of_scripts: false }
@@ -88,24 +88,24 @@ impl Keyspace {
         });
     }
 
-    /// Adds the claims, both before and after the keys: during a flush, elements move between the two in both directions.
-    pub(super) fn add_claims(&mut self) {
+    /// Adds the deliveries, both before and after the keys: during a flush, elements move between the two in both directions.
+    pub(super) fn add_unacked(&mut self) {
         let database = self.database();
-        let prefix = claims_prefix(database.prefix());
-        let claims = KeyRange { database, prefix, is_of_claims: true };
-        self.ranges.insert(0, claims.clone());
-        self.ranges.push(claims);
+        let prefix = unacked_prefix(database.prefix());
+        let unacked = KeyRange { database, prefix, is_of_unacked: true };
+        self.ranges.insert(0, unacked.clone());
+        self.ranges.push(unacked);
     }
 
     /// The flush of these keys in the partition with these slots, unless it has none or one entry cannot name them.
     pub(super) fn flush(&self, slots: SlotRange) -> Option<Flush> {
-        let ranges = self.ranges.iter().filter(|range| !range.is_of_claims && range.overlaps(slots));
+        let ranges = self.ranges.iter().filter(|range| !range.is_of_unacked && range.overlaps(slots));
         let prefixes =
             ranges.map(|range| (range.database, range.prefix.slice(range.database.prefix().len()..)));
         Flush::new(slots.first, prefixes).filter(|flush| !flush.scopes.is_empty())
     }
 
-    /// Scopes that contain these keys, and the claims on them.
+    /// Scopes that contain these keys, and their deliveries.
     pub(super) fn scopes(&self) -> Vec<Scope> {
         let scope = |range: &KeyRange| {
             let mut scope = Scope::of(range.database);
@@ -113,12 +113,12 @@ impl Keyspace {
             scope.prefix.truncate(PREFIX_BYTES_MAX);
             scope
         };
-        self.ranges.iter().filter(|range| !range.is_of_claims).map(scope).collect()
+        self.ranges.iter().filter(|range| !range.is_of_unacked).map(scope).collect()
     }
 
-    /// Whether a stored key holds claims on one of these keys.
-    pub(super) fn covers_claims(&self, key: &[u8]) -> bool {
-        claimed_queue(key).is_some_and(|queue| {
+    /// Whether a stored key holds deliveries of one of these keys.
+    pub(super) fn covers_unacked(&self, key: &[u8]) -> bool {
+        unacked_queue(key).is_some_and(|queue| {
             let database = Database::split(queue).0;
             self.ranges.iter().any(|range| range.database == database && queue.starts_with(&range.prefix))
         })

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_commands::blocking::Attempt;
-use haystack_commands::claims::Settle;
 use haystack_commands::context::Context;
 use haystack_commands::op::Op;
 use haystack_commands::protocol::Reply;
 use haystack_commands::script::{Call, Hash};
+use haystack_commands::unacked::Settle;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, LogIndex, Version};
 use serde::{Deserialize, Serialize};

@@ -18,13 +18,13 @@
 //! |---|---|
 //! | A job that writes nothing commits its conditions before it answers | Its replies may show writes that never apply |
 //! | A job is discarded when a predecessor fails or has an unknown outcome, unless its own commit is in flight | That commit may apply, so the job must learn its own outcome |
-//! | A job waits for its predecessors before it lists keys, searches for claims or returns a fencing token | Those come from the applied state |
+//! | A job waits for its predecessors before it lists keys, searches for unacknowledged deliveries or returns a fencing token | Those come from the applied state |
 //! | A leader whose store is full refuses a pipelined commit. The job waits, and commits again | Beyond the limit, a leader admits only what a trial on the applied state shows to be harmless |
 //! | A commit's writes are laid only over the version that it has read | A later read may include them already |
 //!
-//! No job builds on a commit whose job has a turn, has searched for claims, has unfinished units, patches a long string,
-//! or cuts or moves a collection's rows. The next job then waits for that commit's outcome. In all other cases, blocking
-//! pops that have found nothing leave the job at once, and are parked for the next one.
+//! No job builds on a commit whose job has a turn, has searched for deliveries, has unfinished units, patches a long
+//! string, or cuts or moves a collection's rows. The next job then waits for that commit's outcome. In all other cases,
+//! blocking pops that have found nothing leave the job at once, and are parked for the next one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

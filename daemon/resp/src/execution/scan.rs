@@ -16,7 +16,7 @@ use haystack_commands::protocol::{Limit, OK, Reply, SYNTAX, lowercase};
 use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, Slot};
-use haystack_wire::internal::claimed_queue;
+use haystack_wire::internal::unacked_queue;
 use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{
@@ -179,13 +179,13 @@ impl Walk {
         Self { mutations, ..self }
     }
 
-    /// A walk that deletes these keys and the claims on them, or lists the keys and the queues of those claims. It passes
-    /// over named locks.
-    pub(crate) fn flush(goal: Goal, keyspace: Keyspace, may_have_claims: bool) -> Result<Self, Reply> {
+    /// A walk that deletes these keys and their unacknowledged deliveries, or lists the keys and the queues of those
+    /// deliveries. It passes over named locks.
+    pub(crate) fn flush(goal: Goal, keyspace: Keyspace, may_have_unacked: bool) -> Result<Self, Reply> {
         let mut walk = Self::new(goal, keyspace, None)?;
         walk.is_for_flush = true;
-        if may_have_claims {
-            walk.keyspace.add_claims();
+        if may_have_unacked {
+            walk.keyspace.add_unacked();
         }
         Ok(walk)
     }
@@ -363,7 +363,7 @@ impl Walk {
 
     fn next_range(&mut self) {
         // The stored keys of database 0 lie both before and after those of the other databases.
-        if matches!(&self.keyspace.ranges[self.range..], [old, new, ..] if old.database != new.database || old.is_of_claims || new.is_of_claims)
+        if matches!(&self.keyspace.ranges[self.range..], [old, new, ..] if old.database != new.database || old.is_of_unacked || new.is_of_unacked)
         {
             self.position.after = None;
         }
@@ -433,7 +433,7 @@ impl Walk {
     /// Returns whether a key is hidden. If so, a page that ends here is followed by one beyond the key's reserved prefix.
     fn skip_if_hidden(&mut self, key: &Bytes) -> bool {
         let range = &self.keyspace.ranges[self.range];
-        let hidden = self.keyspace.hidden_prefix(range.database, key).filter(|_| !range.is_of_claims);
+        let hidden = self.keyspace.hidden_prefix(range.database, key).filter(|_| !range.is_of_unacked);
         // Text follows each reserved prefix, unless a native client wrote the key.
         let end = |prefix: &[u8]| Bytes::from([prefix, &[u8::MAX]].concat()).max(key.clone());
         self.hidden_until = hidden.map(end);
@@ -463,10 +463,10 @@ impl Walk {
                 Goal::Scan(count) => *count -= 1,
                 Goal::List | Goal::Count | Goal::Delete | Goal::Random { .. } => {}
             }
-            let queue = self.keyspace.ranges[self.range].is_of_claims.then(|| claimed_queue(&key)).flatten();
+            let queue = self.keyspace.ranges[self.range].is_of_unacked.then(|| unacked_queue(&key)).flatten();
             let name = queue.unwrap_or(&key).get(name_start..).unwrap_or_default();
             let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name))
-                && (!self.keyspace.ranges[self.range].is_of_claims || self.keyspace.covers_claims(&key));
+                && (!self.keyspace.ranges[self.range].is_of_unacked || self.keyspace.covers_unacked(&key));
             if matches && self.type_name.is_none_or(|wanted| wanted == type_name(kind)) {
                 self.count += 1;
                 if self.goal != Goal::Count {

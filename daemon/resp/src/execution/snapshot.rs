@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
 use haystack_commands::view::{Entry, Needs, Sparse, Stored, View};
-use haystack_wire::claims::claims_tag;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::message::data::{Item, Observed, Response, Wanted};
@@ -22,6 +21,7 @@ use haystack_wire::message::pipelining::placeholder;
 use haystack_wire::message::rows::{Excerpt, SELECTIONS_MAX, Selection};
 use haystack_wire::message::turn::HOLD_MAX_MS;
 use haystack_wire::slot::slot_of;
+use haystack_wire::unacked::unacked_tag;
 
 use super::backend::{Backend, Deadline, Failure, Outcome, Owner, Reader};
 use pages::Pages;
@@ -399,8 +399,8 @@ impl Round {
 
     /// A read that no key can delay, and that the leader otherwise answers right after this round's first request.
     pub(super) fn marker(&self) -> Option<Request> {
-        // No transaction locks the tag of a slot's claims.
-        let key = Bytes::copy_from_slice(&claims_tag(slot_of(self.unanswered().next()?)));
+        // No transaction locks the tag of a slot's unacknowledged deliveries.
+        let key = Bytes::copy_from_slice(&unacked_tag(slot_of(self.unanswered().next()?)));
         let keys = vec![Wanted { key, needs_value: false }];
         Some(Request::Keys(KeyRequest::Fetch {
             is_peek: matches!(self.mode, Mode::Peek),

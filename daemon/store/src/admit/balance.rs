@@ -75,11 +75,11 @@ impl Amount {
         Self { rows, ..Self::of_head(&write.key, &[0; 2 * size_of::<u64>()]) }
     }
 
-    /// What storing claims takes beyond what their elements took in their queue.
-    pub(super) fn of_claim_headers(key: &[u8], edit: &Edit) -> Self {
+    /// What storing unacknowledged deliveries takes beyond what their elements took in their queue.
+    pub(super) fn of_unacked_headers(key: &[u8], edit: &Edit) -> Self {
         const HEADER_BYTES_MAX: u64 = 17;
-        let claims = edit.rows.iter().filter(|row| row.value.is_some()).count() as u64;
-        let rows = Size { records: 0, bytes: claims * HEADER_BYTES_MAX };
+        let unacked = edit.rows.iter().filter(|row| row.value.is_some()).count() as u64;
+        let rows = Size { records: 0, bytes: unacked * HEADER_BYTES_MAX };
         Self { rows, ..Self::of_head(key, &edit.metadata) }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use haystack_instrument::mutation::mutated;
 use haystack_wire::codec::{Encode as _, decode_whole};
-use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::database::UNACKED_PREFIX;
 use haystack_wire::ids::SessionId;
 use haystack_wire::layout::size::Size;
 use haystack_wire::message::blind_write::BlindWrite;
@@ -234,7 +234,7 @@ impl Admitter<'_> {
         let mut rows = 0;
         if transaction.ops().any(|op| op.action.is_partial()) {
             self.check_edits(transaction)?;
-            pending.note_claims(transaction);
+            pending.note_unacked(transaction);
             let local = transaction.ops().filter(|op| !remotes.contains_key(&op.key));
             rows = local.map(|op| op.action.edited_rows() as u32).sum();
             // A wait for hidden rows takes no place in the leader's queue, where it would hold up the other writers.
@@ -422,8 +422,8 @@ impl Admitter<'_> {
         let mut added = Amount::default();
         let mut removed = Amount::default();
         let mut cached = verdict.encoded_len() as u64 + receipts;
-        let mut claims_added = 0;
-        let mut claims_removed = 0;
+        let mut unacked_added = 0;
+        let mut unacked_removed = 0;
         let mut overhead = Amount::default();
         for KeyChange { key, change, .. } in changes {
             match (remotes.get(key), &change) {
@@ -441,18 +441,19 @@ impl Admitter<'_> {
                     let (more, less) = self.balance_of(key, edit);
                     added += more + self.moved_by(edit);
                     removed += less;
-                    if key.starts_with(CLAIMS_PREFIX.as_bytes()) {
-                        claims_added += more.unpacked();
-                        claims_removed += less.unpacked();
-                        overhead += Amount::of_claim_headers(key, edit);
+                    if key.starts_with(UNACKED_PREFIX.as_bytes()) {
+                        unacked_added += more.unpacked();
+                        unacked_removed += less.unpacked();
+                        overhead += Amount::of_unacked_headers(key, edit);
                     }
                 }
                 (None, Change::Patch(patch)) => added += Amount::of_bytes(patch.growth as u64),
                 (None, Change::Expire(_) | Change::Touch(_)) => {}
             }
         }
-        // Consumers must be able to drain a full partition, although a claim is slightly larger than its popped element.
-        if added.unpacked() - claims_added < removed.unpacked() - claims_removed {
+        // Consumers must be able to drain a full partition, although an unacknowledged delivery is slightly larger than
+        // its popped element.
+        if added.unpacked() - unacked_added < removed.unpacked() - unacked_removed {
             removed += overhead;
         }
         let is_no_larger = self.growth(added, removed) == 0;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_instrument::mutation::{mutate, mutated};
-use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::database::UNACKED_PREFIX;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::caches::Scope;
 use haystack_wire::message::data::{Change, Pattern, Verdict};
@@ -33,9 +33,9 @@ use crate::tables::Table;
 use crate::tombstones::{SPARED_BYTES_MAX, Tombstone};
 use crate::tree::{Key, Record};
 
-/// The most keys of claims in a partition that flushes in one entry. There is one for each gateway and queue with
-/// unacknowledged pops, and the entry deletes them one by one.
-const CLAIMS_MAX: u64 = 4096;
+/// The most keys of unacknowledged deliveries in a partition that flushes in one entry. There is one for each gateway
+/// and queue with unacknowledged pops, and the entry deletes them one by one.
+const UNACKED_KEYS_MAX: u64 = 4096;
 /// The most watched keys that the entry examines.
 const WATCHED_MAX: usize = 1024;
 /// The hidden records that a tick frees in place of one expired key. Neighbors are cheaper to free.
@@ -87,12 +87,12 @@ impl Keyspace {
     pub(crate) fn blocks_flush(&self, flush: &Flush) -> bool {
         mutate!(self.rows.limits, FlushIgnoresLocks => return false);
         flush.scopes.iter().any(|scope| scopes::count(self.rows.table(Table::Locks), scope) > 0)
-            || self.claims(Some(Table::Locks), flush).next().is_some()
+            || self.unacked(Some(Table::Locks), flush).next().is_some()
     }
 
-    /// The records or locks of the claims that a flush deletes.
-    fn claims(&self, table: Option<Table>, flush: &Flush) -> impl Iterator<Item = Record<'_>> {
-        self.rows.trees.get(table).range(CLAIMS_PREFIX.as_bytes(), None).filter(|row| flush.covers(&row.key))
+    /// The records or locks of the deliveries that a flush deletes.
+    fn unacked(&self, table: Option<Table>, flush: &Flush) -> impl Iterator<Item = Record<'_>> {
+        self.rows.trees.get(table).range(UNACKED_PREFIX.as_bytes(), None).filter(|row| flush.covers(&row.key))
     }
 
     /// The named locks that a flush spares in a scope, in key order. `None` if they are too many.
@@ -124,9 +124,9 @@ impl Keyspace {
                 None => Some(all),
             }
         });
-        let has_few_claims =
-            scopes::count_prefix(self.rows.records(), CLAIMS_PREFIX.as_bytes()) <= CLAIMS_MAX;
-        let Some(tombstones) = tombstones.filter(|_| has_few_claims) else {
+        let has_few_unacked =
+            scopes::count_prefix(self.rows.records(), UNACKED_PREFIX.as_bytes()) <= UNACKED_KEYS_MAX;
+        let Some(tombstones) = tombstones.filter(|_| has_few_unacked) else {
             return Flush::verdict(slots, false);
         };
         if tombstones.keys() > self.rows.tombstones.keys() {
@@ -134,8 +134,8 @@ impl Keyspace {
             self.rows.journal.iter_mut().for_each(|journal| journal.note_gap());
         }
         self.rows.tombstones = tombstones;
-        // Elements move between a queue and its claims, so both must go in the same entry.
-        for key in self.claims(None, flush).map(|row| row.key).collect::<Vec<_>>() {
+        // Elements move between a queue and its deliveries, so both must go in the same entry.
+        for key in self.unacked(None, flush).map(|row| row.key).collect::<Vec<_>>() {
             let deadline = self.free_if_expired(&key);
             self.change_found(&key, deadline, &Change::Delete);
         }

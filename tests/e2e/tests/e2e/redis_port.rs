@@ -10,7 +10,6 @@ mod blocking;
 mod bulk;
 mod caches;
 mod ceiling;
-mod claims;
 mod connection_limit;
 mod contention;
 mod databases;
@@ -31,6 +30,7 @@ mod sockets;
 mod stalled_threads;
 mod threads;
 mod types;
+mod unacked;
 mod undeclared;
 
 use std::net::SocketAddr;

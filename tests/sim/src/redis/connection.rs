@@ -153,7 +153,7 @@ impl Connection {
         let start = self.now();
         let blocks = commands.iter().any(|command| may_block(command));
         let bound = self.settings.latency_max.map(|nanos| (nanos, commands.clone()));
-        // An `ECHO` after a blocking pop could clear the pop's claim before the task has seen the element.
+        // An `ECHO` after a blocking pop could clear the pop's unacknowledged delivery before the task has seen the element.
         let may_echo = self.socket.borrow().messages.is_none() && !blocks;
         let mark = (self.dice.coin() && may_echo).then(|| self.dice.u64().to_string());
         commands.extend(mark.iter().map(|mark| command(&format!("ECHO {mark}"))));

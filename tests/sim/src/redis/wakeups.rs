@@ -21,7 +21,7 @@ const COMMANDS: [(&str, &str); 5] = [
 
 /// Whether `UNCERTAIN` is the right reply. An isolated gateway cannot learn the outcome of a commit, and must release its
 /// clients. It may close their connections without a reply only if a repetition is harmless: for a read, and for a pop
-/// whose claim returns the element (docs/reference/redis.md#while-a-client-waits).
+/// whose element is redelivered (docs/reference/redis.md#while-a-client-waits).
 fn may_be_in_doubt(io: &Connection, blocking: &str) -> bool {
     let is_repeatable = match blocking.split(' ').next() {
         Some("XREAD") => true,

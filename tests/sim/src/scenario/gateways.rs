@@ -77,7 +77,7 @@ pub(crate) struct Gateways {
     pub(crate) thread_stall: u64,
     /// Whether an isolated gateway closes its connections. If not, its clients keep meeting errors.
     pub(crate) withdraws: bool,
-    /// Whether blocking pops store claims.
+    /// Whether blocking pops store unacknowledged deliveries.
     pub(crate) redelivers: bool,
     /// Whether a client turns on keyspace notifications.
     pub(crate) notifies: bool,

@@ -1,9 +1,9 @@
 //! `load --db`: moves the records of one database into another.
 
-use haystack_wire::claims::ownerless_key;
 use haystack_wire::database::Database;
-use haystack_wire::internal::claimed_queue;
+use haystack_wire::internal::unacked_queue;
 use haystack_wire::slot::slot_of;
+use haystack_wire::unacked::ownerless_key;
 
 use super::batch::{Content, Line};
 use crate::lines::{BadLine, Record};
@@ -27,7 +27,7 @@ impl Renumbering {
     pub(super) fn apply(&mut self, mut lines: Vec<Line>) -> Result<Vec<Line>, String> {
         for Line { number, content, .. } in &mut lines {
             let Content::Record(Record { key, .. }) = content else { continue };
-            let queue = claimed_queue(key).map(|queue| key.slice_ref(queue));
+            let queue = unacked_queue(key).map(|queue| key.slice_ref(queue));
             let named = queue.as_ref().unwrap_or(key);
             if queue.as_ref().is_some_and(|queue| slot_of(queue) != slot_of(key)) {
                 let problem = "its elements cannot be redelivered, because its hash tag does not match its queue. Push \

@@ -76,8 +76,8 @@ impl Conflicts {
         }
     }
 
-    /// Notes a kept queue of which the backup has only claimed jobs.
-    pub(super) fn note_claims(&mut self, queue: &[u8]) {
+    /// Notes a kept queue of which the backup has only unacknowledged jobs.
+    pub(super) fn note_unacked(&mut self, queue: &[u8]) {
         self.insert(Conflict { elements: Reverse(None), key: queue.to_vec(), kind: "claims" });
     }
 

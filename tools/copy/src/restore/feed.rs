@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::load::{Batch, Content, Line, Loader, Report, Watcher};
 use crate::meter::Meter;
-use crate::writer::claims::Claims;
+use crate::writer::unacked::Unacked;
 use crate::writer::{Mode, Writer};
 
 /// Records that are handed to the loader at a time.
@@ -34,7 +34,7 @@ pub fn write_all(
     context: &Context,
 ) -> Result<(Totals, Expiries), Failure> {
     let chunks = Chunks::new(source, summary, selection)?;
-    // Only the cluster of the backup can have a gateway that owns its claims.
+    // Only the cluster of the backup can have a gateway that owns its unacknowledged deliveries.
     let is_origin =
         connection.map().map_err(|error| context.failure(&error, false))?.cluster == summary.header.cluster;
     let (sender, receiver) = sync_channel(BATCHES);
@@ -42,7 +42,7 @@ pub fn write_all(
     let (report, read) = thread::scope(|scope| {
         let reader = scope.spawn(move || read(chunks, selection, resumed, interrupted, &sender));
         let mut writer = Writer::for_backup(Mode::InPlace);
-        writer.claims = is_origin.then(Claims::default);
+        writer.unacked = is_origin.then(Unacked::default);
         let report = Loader::new(connection, receiver, &mut progress).run(&mut writer);
         (report, reader.join().expect("the reader does not panic"))
     });

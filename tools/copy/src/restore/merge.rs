@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use haystack_client::{Connection, Error};
-use haystack_wire::internal::claimed_queue;
+use haystack_wire::internal::unacked_queue;
 
 use super::conflicts::Conflicts;
 use super::queues::Queues;
@@ -13,7 +13,7 @@ use crate::backup::{Source, Summary};
 use crate::failure::Failure;
 use crate::lines::Record;
 use crate::meter::Meter;
-use crate::writer::claims::{Claims, holds_claims};
+use crate::writer::unacked::{Unacked, holds_unacked};
 use crate::writer::{Mode, Outcome, Writer};
 
 /// The number of records between two checks for a signal.
@@ -30,10 +30,10 @@ pub(super) struct Tally {
     /// Existing keys that were left alone.
     pub(super) kept: u64,
     pub(super) conflicts: Conflicts,
-    /// Keys of claims that were left out, because their queues were kept.
+    /// Keys of unacknowledged deliveries that were left out, because their queues were kept.
     pub(super) skipped: u64,
-    /// Whether claims were written.
-    pub(super) has_claims: bool,
+    /// Whether deliveries were written.
+    pub(super) has_unacked: bool,
     /// Records that may or may not have been written.
     pub(super) unknown: u64,
     pub(super) expiries: Expiries,
@@ -64,7 +64,7 @@ impl<'a> Merge<'a> {
         overwrites: bool,
     ) -> Self {
         let mut writer = Writer::for_backup(if overwrites { Mode::Overwrite } else { Mode::Keep });
-        writer.claims = Some(Claims::default());
+        writer.unacked = Some(Unacked::default());
         Self {
             connection,
             selection,
@@ -77,7 +77,7 @@ impl<'a> Merge<'a> {
     }
 
     /// Writes what `convert` makes of each selected record; its error is a reserved name. `queues` are the keys that
-    /// then have claims.
+    /// then have deliveries.
     pub(super) fn run(
         mut self,
         source: &Source,
@@ -90,11 +90,11 @@ impl<'a> Merge<'a> {
             self.mark_queues(&summary.id.to_le_bytes(), queues);
         }
         let mut write_all = || {
-            // Claims come last. An element that returned before its queue would create the key, which would then be kept.
-            for takes_claims in [false].into_iter().chain((!queues.is_empty()).then_some(true)) {
+            // Deliveries come last. An element that returned before its queue would create the key, which would then be kept.
+            for takes_unacked in [false].into_iter().chain((!queues.is_empty()).then_some(true)) {
                 let mut chunks = Chunks::new(source, summary, self.selection)?;
                 while let Some(records) = chunks.next()? {
-                    let records = records.into_iter().filter(|record| holds_claims(record) == takes_claims);
+                    let records = records.into_iter().filter(|record| holds_unacked(record) == takes_unacked);
                     let mut refuse = |name| _ = self.tally.refused.get_or_insert((name, RESERVED.to_owned()));
                     let records = records.filter_map(|it| convert(it)?.map_err(&mut refuse).ok()).collect();
                     if !self.write(records, interrupted) {
@@ -109,7 +109,7 @@ impl<'a> Merge<'a> {
         Tally { defect: read.err(), ..tally }
     }
 
-    /// Finds out which of the queues that have claims in the backup are kept. This must precede all writes.
+    /// Finds out which of the queues that have deliveries in the backup are kept. This must precede all writes.
     fn mark_queues(&mut self, backup: &[u8], queues: &[Bytes]) {
         match Queues::mark(self.connection, backup, queues) {
             Ok(queues) => self.queues = queues,
@@ -129,7 +129,7 @@ impl<'a> Merge<'a> {
             self.tally.expiries.expired += dropped.iter().filter(|record| record.is_last()).count() as u64;
             let (skipped, batch): (Vec<_>, Vec<_>) =
                 batch.into_iter().partition(|record| self.queues.skips(&record.key));
-            skipped.iter().filter(|record| record.is_last()).for_each(|claims| self.skip(claims));
+            skipped.iter().filter(|record| record.is_last()).for_each(|unacked| self.skip(unacked));
             let outcomes =
                 self.writer.write(self.connection, &batch, &|record| self.selection.ttl_ms(record));
             batch.into_iter().zip(outcomes).for_each(|(record, outcome)| self.count(record, outcome));
@@ -147,15 +147,15 @@ impl<'a> Merge<'a> {
             self.tally.stop = self.queues.unmark(self.connection).err();
             self.tally.is_complete = self.tally.stop.is_none();
         }
-        self.tally.has_claims = self.writer.claims.as_ref().is_some_and(|claims| claims.has_written);
+        self.tally.has_unacked = self.writer.unacked.as_ref().is_some_and(|unacked| unacked.has_written);
         self.writer.discard_drafts(self.connection);
         self.tally
     }
 
-    fn skip(&mut self, claims: &Record) {
+    fn skip(&mut self, unacked: &Record) {
         self.tally.skipped += 1;
-        if let Some(queue) = claimed_queue(&claims.key).filter(|queue| self.queues.has_only_claims(queue)) {
-            self.tally.conflicts.note_claims(queue);
+        if let Some(queue) = unacked_queue(&unacked.key).filter(|queue| self.queues.has_only_unacked(queue)) {
+            self.tally.conflicts.note_unacked(queue);
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use haystack_client::Connection;
 use haystack_status::json;
-use haystack_wire::internal::claimed_queue;
+use haystack_wire::internal::unacked_queue;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -21,7 +21,7 @@ use crate::failure::{ErrorJson, Exit, Failure};
 use crate::output::{self, count, quoted, quoted_key};
 use crate::signals::stop_after_cleanup;
 use crate::wall_clocks::Clocks;
-use crate::writer::claims::{JOBS_RETURN, holds_claims};
+use crate::writer::unacked::{JOBS_RETURN, holds_unacked};
 
 /// The output of [`restore_prefix`].
 #[derive(Serialize, JsonSchema)]
@@ -88,7 +88,7 @@ pub fn restore_prefix(
             matched += u64::from(record.is_last());
             has_expiring |= record.ttl_ms.is_some();
             queues.extend(
-                claimed_queue(&record.key).filter(|_| holds_claims(record)).map(Bytes::copy_from_slice),
+                unacked_queue(&record.key).filter(|_| holds_unacked(record)).map(Bytes::copy_from_slice),
             );
         }
     })?;
@@ -151,7 +151,7 @@ pub fn restore_prefix(
         say(&format!("skipped {} with claimed jobs of queues that were kept", count(skipped, "key")));
     }
     say_conflicts(conflicts, existing, &copies);
-    if tally.has_claims || copies.has_claims {
+    if tally.has_unacked || copies.has_unacked {
         say(JOBS_RETURN);
     }
     let expiry = selection.report(expiries);

@@ -1,21 +1,21 @@
-//! Decides whose claims a restore without `--overwrite` brings back (daemon/commands/src/claims.rs).
+//! Decides whose unacknowledged deliveries a restore without `--overwrite` brings back (daemon/commands/src/unacked.rs).
 
 use std::collections::HashSet;
 
 use bytes::Bytes;
 use haystack_client::core::data::Request;
 use haystack_client::{Connection, Error};
-use haystack_wire::internal::claimed_queue;
+use haystack_wire::internal::unacked_queue;
 use haystack_wire::message::data::{Action, Expiry, Transaction};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::collections::{ask, reader};
 use crate::writer::draft::temporary_key;
 
-/// How long an interrupted restore can be resumed with its claims.
+/// How long an interrupted restore can be resumed with its deliveries.
 const MARKER_TTL_MS: u64 = 7 * 24 * 3600 * 1000;
 
-/// The queues that have claims in the backup.
+/// The queues that have deliveries in the backup.
 #[derive(Default)]
 pub(super) struct Queues {
     absent: HashSet<Bytes>,
@@ -58,18 +58,18 @@ impl Queues {
         self.kept.remove(key);
     }
 
-    /// Whether a key holds claims on a queue that was kept.
+    /// Whether a key holds deliveries from a queue that was kept.
     pub(super) fn skips(&self, key: &[u8]) -> bool {
-        claimed_queue(key).is_some_and(|queue| self.kept.contains(queue))
+        unacked_queue(key).is_some_and(|queue| self.kept.contains(queue))
     }
 
-    /// Whether the backup has nothing but claims of a kept queue. All other records must have been written.
-    pub(super) fn has_only_claims(&self, queue: &[u8]) -> bool {
+    /// Whether the backup has nothing but deliveries of a kept queue. All other records must have been written.
+    pub(super) fn has_only_unacked(&self, queue: &[u8]) -> bool {
         self.unseen.contains(queue)
     }
 
-    /// Deletes the markers. All claims must have been written.
+    /// Deletes the markers. All deliveries must have been written.
     pub(super) fn unmark(self, connection: &mut Connection) -> Result<(), Error> {
-        crate::writer::claims::delete(connection, self.markers.into_iter())
+        crate::writer::unacked::delete(connection, self.markers.into_iter())
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
-use haystack_wire::internal::{claimed_queue, is_listed};
+use haystack_wire::internal::{is_listed, unacked_queue};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -78,7 +78,7 @@ impl<'a> Selection<'a> {
 
     pub(super) fn matches(&self, record: &Record) -> bool {
         // Elements that await their acknowledgement are restored with their queue.
-        let key = claimed_queue(&record.key).unwrap_or(&record.key);
+        let key = unacked_queue(&record.key).unwrap_or(&record.key);
         self.scope.as_ref().is_none_or(|prefix| is_listed(prefix, key))
     }
 

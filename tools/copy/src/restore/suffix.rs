@@ -3,13 +3,13 @@
 use std::str::FromStr;
 
 use bytes::Bytes;
-use haystack_wire::claims::ownerless_key;
 use haystack_wire::database::Database;
-use haystack_wire::internal::claimed_queue;
+use haystack_wire::internal::unacked_queue;
+use haystack_wire::unacked::ownerless_key;
 
 use super::conflicts::Conflicts;
 use crate::lines::Record;
-use crate::writer::claims::holds_claims;
+use crate::writer::unacked::holds_unacked;
 
 /// The end of a copy's name. Unlike a prefix, it keeps the key's database, hash tag, access rights and cache rule.
 #[derive(Clone, Debug)]
@@ -32,9 +32,10 @@ impl Suffix {
         conflicts.contains(key).then(|| [key, self.0.as_bytes()].concat().into())
     }
 
-    /// The copy of a record of a conflict, or of its claims. The error is a name that clients could not use.
+    /// The copy of a record of a conflict, or of its unacknowledged deliveries. The error is a name that clients could
+    /// not use.
     pub(super) fn copy(&self, record: Record, conflicts: &Conflicts) -> Option<Result<Record, Bytes>> {
-        let queue = claimed_queue(&record.key).filter(|_| holds_claims(&record));
+        let queue = unacked_queue(&record.key).filter(|_| holds_unacked(&record));
         let name = self.name(queue.unwrap_or(&record.key), conflicts)?;
         if Database::showing(&name).is_none() {
             return Some(Err(name));

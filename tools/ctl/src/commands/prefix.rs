@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use haystack_client::{BlockingClient, Entry, ListOptions};
-use haystack_copy::delete_claims;
+use haystack_copy::delete_unacked;
 use haystack_copy::lines;
 use haystack_status::json;
 use haystack_wire::database::{COMMON_PREFIX, Database};
@@ -169,7 +169,7 @@ pub(crate) fn delete(prefix: &OsStr, db: Db, is_confirmed: bool, context: &Conte
             return Err(Failure { ticket, ..unfinished(Exit::Unknown, "at least ", &message) });
         }
     };
-    delete_claims(&Pattern::Prefix(db.key(prefix)), context);
+    delete_unacked(&Pattern::Prefix(db.key(prefix)), context);
     if deleted == 0 {
         warn_of_glob(prefix.as_bytes());
     }

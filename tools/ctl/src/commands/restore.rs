@@ -21,7 +21,7 @@ mod target;
 
 use haystack_copy::backup::{BackupJson, Source, describe, shape};
 use haystack_copy::restore::{Existing, ExpiryJson, Selection, restore_prefix, write_all};
-use haystack_copy::{JOBS_RETURN, holds_claims};
+use haystack_copy::{JOBS_RETURN, holds_unacked};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -62,12 +62,12 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     }
     let saved = asked.file.is_dir().then(|| Saved::read(&asked.file)).transpose().map_err(not_begun)?;
     let mut sizes = Sizes::new();
-    let mut has_claims = false;
+    let mut has_unacked = false;
     let summary = source.verify(|record| {
         if selection.drops(record) {
             sizes.expiring += u64::from(record.is_last())
         } else {
-            has_claims |= holds_claims(record);
+            has_unacked |= holds_unacked(record);
             sizes.add(record)
         }
     })?;
@@ -143,7 +143,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     let elapsed = now() - start;
     say(&format!("restored {} from {name} in {:.2} s", describe(written), elapsed.as_secs_f64()));
     say_unrestored(saved.as_ref());
-    if has_claims {
+    if has_unacked {
         say(JOBS_RETURN);
     }
     if let Some(note) = isolated {

@@ -10,7 +10,7 @@ use haystack_client::{
     Answer, BlockingClient, ClientError, Connection, Effect, Error, Expect, OpResult, Operation, Refusal,
     Resolution, Ticket, TxnOutcome, Version, Versioned, Write,
 };
-use haystack_copy::delete_claims;
+use haystack_copy::delete_unacked;
 use haystack_copy::reader::type_of;
 use haystack_copy::{Fate, Settled};
 use haystack_status::json;
@@ -53,7 +53,7 @@ pub(crate) fn delete(asked: &Delete, context: &Context) -> Result<Exit, Failure>
     let key = Bytes::copy_from_slice(asked.key.as_deref().unwrap_or_default().as_bytes());
     let (at, effect) = write(Write::Delete { key: asked.db.get().key(&key) }, None, context)?;
     let Effect::Deleted { previous } = effect else { return Err(out_of_turn()) };
-    delete_claims(&Pattern::Key(asked.db.get().key(&key)), context);
+    delete_unacked(&Pattern::Key(asked.db.get().key(&key)), context);
     if context.json {
         output::json(&deleted(&key, at, previous)).map_err(applied(at))?;
     } else if previous.is_none() {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use haystack_wire::claims::claims_tag;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
@@ -11,6 +10,7 @@ use haystack_wire::message::data::{Action, Change, Condition, Expiry, Op, Test, 
 use haystack_wire::message::large::{Cut, Expected, FIRST_PLAIN_PART, Part, Piece, Step, Target};
 use haystack_wire::message::rows::{Base, Edit, RowState};
 use haystack_wire::slot::slot_of;
+use haystack_wire::unacked::unacked_tag;
 
 use crate::data::{Absences, LargeCommit};
 
@@ -172,7 +172,7 @@ impl Parts {
             // A source that is also a target gives its rows to a temporary key first, so that any order is right.
             if targets.contains(&source) {
                 let key: Bytes =
-                    [&claims_tag(slot), format!("move{}", waypoints.len()).as_bytes()].concat().into();
+                    [&unacked_tag(slot), format!("move{}", waypoints.len()).as_bytes()].concat().into();
                 let waypoint = Entry { slot, key, expected: Expected::Absent, action: Some(Action::Delete) };
                 self.push(&waypoint, creation.clone(), false);
                 self.push(&waypoint, Step::Move(source), false);

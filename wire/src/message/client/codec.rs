@@ -128,4 +128,4 @@ tagged!(Refusal {
     14 => Declined(reason: Plain),
 });
 
-tagged!(Decline { 1 => Watched, 2 => Claimed, 3 => Guard, 4 => Contended, 5 => Predecessors, 6 => BlindWrite });
+tagged!(Decline { 1 => Watched, 2 => Unacked, 3 => Guard, 4 => Contended, 5 => Predecessors, 6 => BlindWrite });

@@ -388,7 +388,7 @@ fn refusal() -> impl Strategy<Value = Refusal> {
             Refusal::Malformed,
             Refusal::Collection,
             Refusal::RestoreEnded,
-            Refusal::Declined(Decline::Claimed),
+            Refusal::Declined(Decline::Unacked),
         ]),
         1 => (slot(), epoch()).prop_map(|(slot, epoch)| Refusal::WrongGroup { slot, epoch }),
         1 => amount().prop_map(|limit| Refusal::TooLarge { limit }),

@@ -29,7 +29,7 @@ const PLAIN: CommitOptions = CommitOptions {
     is_merged: false,
     is_immediate: false,
     is_draining: false,
-    unclaimed: KeyFilter(0),
+    no_unacked: KeyFilter(0),
 };
 const HOLD_MS: u32 = 250;
 

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use haystack_client_core::data::Answer;
 use haystack_commands::blocking::{Attempt, Blocking, Findings, Progress};
-use haystack_commands::claims::Element;
 use haystack_commands::family::Access;
 use haystack_commands::limits::BLOCKED_KEY_BYTES;
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Limit, Reply};
+use haystack_commands::unacked::Element;
 use haystack_instrument::mutate;
 use haystack_wire::Instant;
-use haystack_wire::claims::{CLAIM_KEY_OVERHEAD, claim_key};
 use haystack_wire::message::client::KEY_LIMIT;
 use haystack_wire::message::rows::Type;
 use haystack_wire::time::earliest;
+use haystack_wire::unacked::{UNACKED_KEY_OVERHEAD, unacked_key};
 
 use super::BlockedClients;
 use super::returns::Popped;
@@ -103,8 +103,8 @@ pub(crate) struct Blocked {
     /// The `CLIENT UNBLOCK` that waits for the command to end.
     unblocked: Option<Acknowledgement>,
     progress: Locked<Progress>,
-    /// With redelivery, the number of the latest attempt's first claim.
-    first_claim: Option<u64>,
+    /// With redelivery, the number of the latest attempt's first unacknowledged delivery.
+    first_delivery: Option<u64>,
     /// The latest attempt's commit, while its outcome is unknown.
     uncertain: Option<UncertainWrite>,
     /// The ID of the connection's earlier uncertain write that is being resolved.
@@ -122,9 +122,9 @@ fn check_rights(user: &User, Blocking { request, .. }: &Blocking) -> Result<(), 
 }
 
 impl Blocked {
-    /// Whether the client may repeat the command even if an attempt applies. A claimed element returns to its queue.
+    /// Whether the client may repeat the command even if an attempt applies. An unacknowledged element returns to its queue.
     pub(crate) fn is_repeatable(&self) -> bool {
-        self.first_claim.is_some() || self.command.only_reads()
+        self.first_delivery.is_some() || self.command.only_reads()
     }
 
     /// Tries the command again, because a key may have elements or a timer has fired.
@@ -238,7 +238,7 @@ impl BlockedClients {
     ) -> Result<Box<Blocked>, Reply> {
         // The rights may have changed since the command was admitted, while the connection moved to this thread.
         session.user.iter().try_for_each(|user| check_rights(user, &command))?;
-        let key_limit = KEY_LIMIT - CLAIM_KEY_OVERHEAD;
+        let key_limit = KEY_LIMIT - UNACKED_KEY_OVERHEAD;
         if self.redelivers && command.pops.is_some() && command.keys().iter().any(|key| key.len() > key_limit)
         {
             let limit = key_limit - session.database.prefix().len();
@@ -262,7 +262,7 @@ impl BlockedClients {
             interruption: None,
             unblocked: None,
             progress: Default::default(),
-            first_claim: None,
+            first_delivery: None,
             uncertain: None,
             fence: None,
             original: None,
@@ -298,9 +298,9 @@ impl BlockedClients {
         if command.pops.is_some() && self.returns.bytes() > memory.returned_bytes_max() {
             return Next::Pause(Failure::busy());
         }
-        let claims = self.redelivers && command.pops.is_some();
-        blocked.first_claim = claims.then(|| self.returns.reserve_claims());
-        let claimed = if claims { command.keys() } else { &[] };
+        let stores_unacked = self.redelivers && command.pops.is_some();
+        blocked.first_delivery = stores_unacked.then(|| self.returns.reserve_deliveries());
+        let unacked_queues = if stores_unacked { command.keys() } else { &[] };
         let attempt = Attempt {
             command: command.clone(),
             has_waited: blocked.has_waited,
@@ -309,8 +309,8 @@ impl BlockedClients {
             } else {
                 executor.waiters.reserved(blocked.place, command)
             },
-            claim_keys: claimed.iter().map(|key| claim_key(self.claimant, key)).collect(),
-            first_claim: blocked.first_claim.unwrap_or(0),
+            unacked_keys: unacked_queues.iter().map(|key| unacked_key(self.unacked_owner, key)).collect(),
+            first_delivery: blocked.first_delivery.unwrap_or(0),
             progress: blocked.progress.clone(),
         };
         let lingers = std::mem::take(&mut blocked.lingers) && attempt.reserved.is_empty();
@@ -344,10 +344,10 @@ impl BlockedClients {
             return Next::Pause(failure.clone());
         }
         let findings = std::mem::take(&mut blocked.progress.write().findings);
-        // A full store admits a claim only if one partition sees the whole commit, with the removal that pays for it.
+        // A full store admits a delivery only if one partition sees the whole commit, with the removal that pays for it.
         if let (Some(Failure::Refused(_)), Some((at, _)), None) =
             (&failure, &findings.popped, &blocked.original)
-            && blocked.first_claim.is_some()
+            && blocked.first_delivery.is_some()
         {
             let narrowed = blocked.command.narrowed(*at);
             blocked.original = Some(std::mem::replace(&mut blocked.command, narrowed));
@@ -359,9 +359,9 @@ impl BlockedClients {
                 Next::Pause(Failure::timeout("another client took the element"))
             }
             None => self.sleep(blocked, needs, &findings),
-            // The cluster has forgotten the outcome, but the claims exist exactly if the pop was applied.
-            Some(Failure::Uncertain(_)) if blocked.first_claim.is_some() => {
-                self.requeue_claims(backend.now, blocked, &findings);
+            // The cluster has forgotten the outcome, but the deliveries exist exactly if the pop was applied.
+            Some(Failure::Uncertain(_)) if blocked.first_delivery.is_some() => {
+                self.requeue_unacked(backend.now, blocked, &findings);
                 Next::Pause(Failure::timeout("its partition did not answer in time"))
             }
             Some(failure @ (Failure::Uncertain(_) | Failure::Refused(_))) => Next::End(End::Failed(failure)),
@@ -383,22 +383,22 @@ impl BlockedClients {
     /// Takes responsibility for the elements that an attempt has removed from the key with this index.
     fn take_popped(&mut self, now: Instant, blocked: &Blocked, at: usize, elements: Vec<Element>) -> Popped {
         let queue = &blocked.command.keys()[at];
-        let Some(first) = blocked.first_claim else { return Popped::unclaimed(queue, elements) };
-        let key = claim_key(self.claimant, queue);
+        let Some(first) = blocked.first_delivery else { return Popped::unstored(queue, elements) };
+        let key = unacked_key(self.unacked_owner, queue);
         self.returns.hold(now, &key);
-        Popped::Claimed(key, first..first + elements.len() as u64)
+        Popped::Unacked(key, first..first + elements.len() as u64)
     }
 
-    /// Puts back whatever an attempt of unknown outcome has claimed.
-    fn requeue_claims(&mut self, now: Instant, blocked: &Blocked, findings: &Findings) {
-        let Some(first) = blocked.first_claim else { return };
-        // A forwarded attempt leaves no findings here, and may have claimed one element of any key.
+    /// Puts back whatever an attempt of unknown outcome has popped.
+    fn requeue_unacked(&mut self, now: Instant, blocked: &Blocked, findings: &Findings) {
+        let Some(first) = blocked.first_delivery else { return };
+        // A forwarded attempt leaves no findings here, and may have popped one element of any key.
         for (at, queue) in blocked.command.keys().iter().enumerate() {
             let popped = findings.popped.as_ref().filter(|popped| popped.0 == at);
             let count = popped.map_or(1, |(_, elements)| elements.len() as u64);
-            let key = claim_key(self.claimant, queue);
+            let key = unacked_key(self.unacked_owner, queue);
             self.returns.hold(now, &key);
-            self.returns.put_back(now, Popped::Claimed(key, first..first + count));
+            self.returns.put_back(now, Popped::Unacked(key, first..first + count));
         }
     }
 

@@ -1,8 +1,8 @@
-//! Finds the claims of gateways that have died (daemon/commands/src/claims.rs).
+//! Finds the unacknowledged deliveries of gateways that have died (daemon/commands/src/unacked.rs).
 //!
-//! A gateway's claim lease is the version of the key that holds its claims. It has expired once several consecutive
-//! sweeps have found the same version. A sweep that cannot reach a partition restarts the count, since the owner could
-//! not have renewed its lease either.
+//! A gateway's delivery lease is the version of the key that holds its deliveries. It has expired once several
+//! consecutive sweeps have found the same version. A sweep that cannot reach a partition restarts the count, since the
+//! owner could not have renewed its lease either.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -13,7 +13,7 @@ use haystack_client_core::data::cursor::{After, Cursor};
 use haystack_client_core::data::{Request, Tag};
 use haystack_commands::locked::Locked;
 use haystack_wire::Instant;
-use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::database::UNACKED_PREFIX;
 use haystack_wire::message::data::Listed;
 
 use super::returns::Returns;
@@ -45,14 +45,14 @@ async fn sweep_forever(io: Io, expired: Locked<Vec<Bytes>>) {
     }
 }
 
-/// Lists the claim keys of all partitions at once.
+/// Lists the delivery keys of all partitions at once.
 async fn sweep(io: &Io, previous: &Counts, expired: &Locked<Vec<Bytes>>) -> Counts {
     let mut counts = Counts::new();
     let Ok(mut map) = io.map().await else { return counts };
     let mut cursor = Cursor::<After>::of(&map);
     while !cursor.is_empty() {
         while let Some(range) = cursor.take_due(&map) {
-            let query = range.query(CLAIMS_PREFIX.into(), PAGE_BYTES, false);
+            let query = range.query(UNACKED_PREFIX.into(), PAGE_BYTES, false);
             io.send(range.tag() as usize, Call::Request(Request::Query(query)));
         }
         let (tag, outcome) = io.receive().await;
@@ -97,26 +97,26 @@ impl Orphans {
 #[cfg(test)]
 mod tests {
     use haystack_client_core::data::Answer;
-    use haystack_wire::claims::claim_key;
     use haystack_wire::message::data::{Item, Response, UNCOMMITTED};
+    use haystack_wire::unacked::unacked_key;
 
     use super::*;
     use crate::execution::scan::tests::{drive, split_map};
 
     #[test]
-    fn claims_behind_a_page_of_expired_keys_are_recovered() {
+    fn unacked_deliveries_behind_a_page_of_expired_keys_are_recovered() {
         let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
-        let entries = vec![Listed { key: claim_key(2, b"queue"), item }];
+        let entries = vec![Listed { key: unacked_key(2, b"queue"), item }];
         let expired = Locked::default();
         let mut counts = Counts::new();
         for _ in 0..EXPIRY_SWEEPS {
             assert_eq!(*expired.read(), Vec::<Bytes>::new());
             let page = Response::Page { at: UNCOMMITTED.index, entries: entries.clone(), more: false };
-            let mut responses = [Response::Skipped(claim_key(1, b"queue")), page].into_iter();
+            let mut responses = [Response::Skipped(unacked_key(1, b"queue")), page].into_iter();
             let expired = expired.clone();
             let task = Task::new(async move |io| sweep(&io, &counts, &expired).await);
             counts = drive(task, |_| split_map(1), |_| Ok(Answer::Response(responses.next().unwrap())));
         }
-        assert_eq!(*expired.read(), [claim_key(2, b"queue")]);
+        assert_eq!(*expired.read(), [unacked_key(2, b"queue")]);
     }
 }

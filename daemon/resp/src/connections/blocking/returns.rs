@@ -1,11 +1,11 @@
-//! Background work on popped elements: puts back the undelivered ones, and clears and renews claims
-//! (daemon/commands/src/claims.rs).
+//! Background work on popped elements: puts back the undelivered ones, and clears and renews unacknowledged deliveries
+//! (daemon/commands/src/unacked.rs).
 //!
-//! Claims are cleared and requeued in batches per queue. Both steps act only on rows that still exist, so they can be
-//! repeated, and can race with each other.
+//! Deliveries are cleared and requeued in batches per queue. Both steps act only on rows that still exist, so they can
+//! be repeated, and can race with each other.
 //!
-//! The gateway's *claim lease* is the version of the key that holds its claims, which it changes every 3 s. Any daemon
-//! requeues the claims whose version has not changed for 10 s (`orphans.rs`). Unlike a key with a time to live, such a
+//! The gateway's *delivery lease* is the version of the key that holds its deliveries, which it changes every 3 s. Any daemon
+//! requeues the deliveries whose version has not changed for 10 s (`orphans.rs`). Unlike a key with a time to live, such a
 //! lease needs no memory in a full store, and no second partition. A lease that expires wrongly causes only duplicates.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
-use haystack_commands::claims::{Element, Settle, Task, queue_of};
 use haystack_commands::context::Context;
 use haystack_commands::limits::BULK_READ_ROWS_MAX;
 use haystack_commands::protocol::Reply;
+use haystack_commands::unacked::{Element, Settle, Task, queue_of};
 use haystack_wire::Instant;
 
 use crate::execution::backend::{Backend, ConnectionId, Failure, Outcome, Owner, UncertainWrite};
@@ -27,9 +27,9 @@ use crate::execution::unit::{Done, Step, Unit};
 
 /// The units of this module use these IDs, which no connection reaches.
 const OWNERS: Range<u64> = 1 << 62..1 << 63;
-/// How often a gateway renews the claim lease while it holds claims.
+/// How often a gateway renews the delivery lease while it holds deliveries.
 const RENEWAL_PERIOD: Duration = Duration::from_secs(3);
-/// Claims are cleared after this delay, so that many share a commit.
+/// Deliveries are cleared after this delay, so that many share a commit.
 const CLEAR_DELAY: Duration = Duration::from_millis(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The most elements in one step.
@@ -41,25 +41,25 @@ const BATCH_DIVISOR: usize = 8;
 #[derive(Debug)]
 pub(crate) enum Popped {
     /// The queue's key, and the only copy of the elements.
-    Unclaimed(Bytes, Vec<Element>),
-    /// The key of the claims, and their numbers.
-    Claimed(Bytes, Range<u64>),
+    Unstored(Bytes, Vec<Element>),
+    /// The key of the deliveries, and their numbers.
+    Unacked(Bytes, Range<u64>),
 }
 
 impl Popped {
     /// Copies the key and the elements, which would otherwise keep a whole request and response alive.
-    pub(crate) fn unclaimed(queue: &[u8], mut elements: Vec<Element>) -> Self {
+    pub(crate) fn unstored(queue: &[u8], mut elements: Vec<Element>) -> Self {
         elements.iter_mut().for_each(|element| element.value = Bytes::copy_from_slice(&element.value));
-        Self::Unclaimed(Bytes::copy_from_slice(queue), elements)
+        Self::Unstored(Bytes::copy_from_slice(queue), elements)
     }
 
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
-                Self::Unclaimed(key, elements) => {
+                Self::Unstored(key, elements) => {
                     key.len() + elements.iter().map(Element::bytes).sum::<usize>()
                 }
-                Self::Claimed(key, _) => key.len(),
+                Self::Unacked(key, _) => key.len(),
             }
     }
 }
@@ -67,12 +67,12 @@ impl Popped {
 /// The work on one key. It has one step in flight at most.
 #[derive(Debug, Default)]
 struct Chore {
-    /// A key of claims if `has_claims`, and otherwise the queue's key.
+    /// A key of deliveries if `has_unacked`, and otherwise the queue's key.
     key: Bytes,
-    has_claims: bool,
-    /// Whether all claims must be requeued, because their gateway's claim lease has expired.
+    has_unacked: bool,
+    /// Whether all deliveries must be requeued, because their gateway's delivery lease has expired.
     is_orphaned: bool,
-    /// The number of replies whose claims connections still hold.
+    /// The number of replies whose deliveries connections still hold.
     held: usize,
     tasks: VecDeque<Task>,
     running: Option<Vec<Task>>,
@@ -92,7 +92,7 @@ pub(crate) struct Returns {
     owners: BTreeMap<Bytes, ConnectionId>,
     timers: BTreeSet<(Instant, ConnectionId)>,
     chores_created: u64,
-    last_claim: u64,
+    last_delivery: u64,
     /// The memory of the unfinished tasks.
     bytes: usize,
     /// The number of elements that were put back.
@@ -117,20 +117,20 @@ impl Returns {
         self.bytes
     }
 
-    /// Reserves enough claim numbers for any pop, and returns the first.
-    pub(crate) const fn reserve_claims(&mut self) -> u64 {
-        self.last_claim += BULK_READ_ROWS_MAX;
-        self.last_claim
+    /// Reserves enough delivery numbers for any pop, and returns the first.
+    pub(crate) const fn reserve_deliveries(&mut self) -> u64 {
+        self.last_delivery += BULK_READ_ROWS_MAX;
+        self.last_delivery
     }
 
     /// Finds or creates a key's chore, and makes it run by `due` unless it is running.
-    fn schedule(&mut self, key: &Bytes, has_claims: bool, due: Instant) -> &mut Chore {
+    fn schedule(&mut self, key: &Bytes, has_unacked: bool, due: Instant) -> &mut Chore {
         let id = self.owners.get(key).copied().unwrap_or(ConnectionId(OWNERS.start + self.chores_created));
         let chore = self.chores.entry(id).or_insert_with(|| {
             let key = Bytes::copy_from_slice(key);
             self.chores_created += 1;
             self.owners.insert(key.clone(), id);
-            Chore { key, has_claims, batch: BATCH_MAX, ..Chore::default() }
+            Chore { key, has_unacked, batch: BATCH_MAX, ..Chore::default() }
         });
         if chore.running.is_none() && chore.due.is_none_or(|old| due < old) {
             if let Some(old) = chore.due.replace(due) {
@@ -141,35 +141,35 @@ impl Returns {
         chore
     }
 
-    /// Keeps a pop's claims alive until [`Self::clear`] or [`Self::put_back`] is called for them.
+    /// Keeps a pop's deliveries alive until [`Self::clear`] or [`Self::put_back`] is called for them.
     pub(crate) fn hold(&mut self, now: Instant, key: &Bytes) {
         self.schedule(key, true, now + RENEWAL_PERIOD).held += 1;
     }
 
     /// Forgets elements that were delivered.
     pub(crate) fn clear(&mut self, now: Instant, popped: Popped) {
-        let Popped::Claimed(key, claims) = popped else { return };
-        self.bytes += claims.clone().count() * size_of::<Task>();
+        let Popped::Unacked(key, unacked) = popped else { return };
+        self.bytes += unacked.clone().count() * size_of::<Task>();
         let chore = self.schedule(&key, true, now + CLEAR_DELAY);
         chore.held -= 1;
-        claims.for_each(|claim| chore.tasks.push_front(Task::Clear(claim)));
+        unacked.for_each(|delivery| chore.tasks.push_front(Task::Clear(delivery)));
     }
 
     /// Returns elements to their queue, in their old order.
     pub(crate) fn put_back(&mut self, now: Instant, popped: Popped) {
-        let (key, has_claims, tasks): (_, _, Vec<_>) = match popped {
-            Popped::Unclaimed(key, elements) => {
+        let (key, has_unacked, tasks): (_, _, Vec<_>) = match popped {
+            Popped::Unstored(key, elements) => {
                 (key, false, elements.into_iter().map(Task::PutBack).collect())
             }
-            Popped::Claimed(key, claims) => (key, true, claims.map(Task::Requeue).collect()),
+            Popped::Unacked(key, unacked) => (key, true, unacked.map(Task::Requeue).collect()),
         };
         self.bytes += tasks.iter().map(bytes_of).sum::<usize>();
-        let chore = self.schedule(&key, has_claims, now);
-        chore.held -= usize::from(has_claims);
+        let chore = self.schedule(&key, has_unacked, now);
+        chore.held -= usize::from(has_unacked);
         chore.tasks.extend(tasks.into_iter().rev());
     }
 
-    /// Requeues all claims in a key whose claim lease has expired, unless this gateway is working on that key.
+    /// Requeues all deliveries in a key whose delivery lease has expired, unless this gateway is working on that key.
     pub(super) fn recover(&mut self, now: Instant, key: &Bytes) {
         if !self.owners.contains_key(key) && queue_of(key).is_some() {
             self.schedule(key, true, now).is_orphaned = true;
@@ -196,10 +196,10 @@ impl Returns {
                 backend.resolve(Owner::Connection(id), uncertain, deadline);
                 continue;
             }
-            let claim_key = chore.has_claims.then(|| chore.key.clone());
+            let unacked_key = chore.has_unacked.then(|| chore.key.clone());
             let settle = Settle {
-                queue: claim_key.as_ref().and_then(queue_of).unwrap_or_else(|| chore.key.clone()),
-                claim_key,
+                queue: unacked_key.as_ref().and_then(queue_of).unwrap_or_else(|| chore.key.clone()),
+                unacked_key,
                 tasks: chore.tasks.drain(..chore.batch.min(chore.tasks.len())).collect(),
                 orphans: if chore.is_orphaned { chore.batch as u64 } else { 0 },
             };
@@ -218,12 +218,12 @@ impl Returns {
                 chore.batch = BATCH_MAX.min(2 * chore.batch);
                 self.end_step(now, id, true);
             }
-            Err(Failure::Uncertain(uncertain @ Some(_))) if !chore.has_claims => {
+            Err(Failure::Uncertain(uncertain @ Some(_))) if !chore.has_unacked => {
                 chore.uncertain = uncertain;
                 self.timers.insert((now, id));
             }
             // Without redelivery, an element must not be duplicated.
-            Err(Failure::Uncertain(None)) if !chore.has_claims => self.end_step(now, id, true),
+            Err(Failure::Uncertain(None)) if !chore.has_unacked => self.end_step(now, id, true),
             Err(failure) => {
                 if matches!(failure, Failure::Refused(_)) {
                     chore.batch = chore.batch.div_ceil(BATCH_DIVISOR);
@@ -276,7 +276,7 @@ fn counts_of(done: &Done) -> Option<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use haystack_commands::claims::Source;
+    use haystack_commands::unacked::Source;
 
     use super::*;
 
@@ -284,7 +284,7 @@ mod tests {
     fn an_undelivered_element_does_not_keep_its_response_alive() {
         let response = Bytes::from(vec![0; 1 << 20]);
         let element = Element { source: Source::SortedSet(0.0), ttl_ms: None, value: response.slice(..1) };
-        let _popped = Popped::unclaimed(b"queue", vec![element]);
+        let _popped = Popped::unstored(b"queue", vec![element]);
         assert!(response.is_unique());
     }
 }

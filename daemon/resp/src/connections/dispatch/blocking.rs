@@ -43,7 +43,7 @@ impl Connection {
                 self.arrival.begin_work(true);
                 reply.into_iter().for_each(|reply| self.reply_of_any_size(shared, reply));
                 let unsent = self.output.len();
-                mutate!(shared.backend, ClaimClearedEarly => let unsent = 0);
+                mutate!(shared.backend, UnackedClearedEarly => let unsent = 0);
                 popped.into_iter().for_each(|popped| self.deliveries.push(unsent, popped));
                 self.deliveries.note_failures(shared.stats.failures());
             }

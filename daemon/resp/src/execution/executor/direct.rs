@@ -60,9 +60,9 @@ impl Unit {
 /// The commit of a direct transaction, which `is_merged` if it has the writes of independent commands.
 #[inline]
 pub(super) fn direct_commit(backend: &Backend, transaction: Transaction, is_merged: bool) -> Commit {
-    let unclaimed = if backend.redelivers { removed_keys(&transaction) } else { Default::default() };
+    let no_unacked = if backend.redelivers { removed_keys(&transaction) } else { Default::default() };
     Commit {
-        options: CommitOptions { is_merged, unclaimed, ..CommitOptions::default() },
+        options: CommitOptions { is_merged, no_unacked, ..CommitOptions::default() },
         ..transaction.into()
     }
 }

@@ -13,7 +13,7 @@
 //! | Expected to publish or notify | As if its mailbox (`daemon/commands/src/pubsub.rs`) were one of its keys |
 //! | A single `PUBLISH` | None, since it needs no read |
 //! | With `SCRIPT LOAD`, or after an uncertain write of its connection | None, since it depends on its gateway's state |
-//! | `BLMPOP` or `BZMPOP` with redelivery | None. If the outcome is forgotten, its gateway must know how many claims to requeue |
+//! | `BLMPOP` or `BZMPOP` with redelivery | None. If the outcome is forgotten, its gateway must know how many unacknowledged deliveries to requeue |
 //! | With a request or reply above 256 KiB | None |
 
 use std::time::Duration;
@@ -79,7 +79,7 @@ fn must_stay(backend: &Backend, unit: &Unit) -> bool {
     !backend.forwards()
         || !unit.writes()
         || unit.key_uses() == 0 && backend.client.map().is_none_or(|map| map.partitions.len() > 1)
-        || unit.attempt().is_some_and(|it| it.may_claim_several() || it.progress.read().is_cancelled)
+        || unit.attempt().is_some_and(|it| it.may_deliver_several() || it.progress.read().is_cancelled)
         || unit.calls().any(|call| call.only_loads)
         || unit.shared_mailbox().is_some()
 }

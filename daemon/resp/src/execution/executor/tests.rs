@@ -137,8 +137,8 @@ fn a_push_waits_until_the_pop_that_it_wakes_is_parked() {
     executor.waiters.sleep(place, &command, &[KeyState { len: 0, token: None }]);
     executor.submit(backend, Unit { owner: push, ..unit("RPUSH q 1") });
     assert!(matches!(executor.states.all[&push], State::Waiting(_, WaitFor::Pops)));
-    let (reserved, claim_keys, progress) = Default::default();
-    let attempt = Attempt { command, has_waited: true, reserved, claim_keys, first_claim: 0, progress };
+    let (reserved, unacked_keys, progress) = Default::default();
+    let attempt = Attempt { command, has_waited: true, reserved, unacked_keys, first_delivery: 0, progress };
     let pop = Unit::new(OWNER, vec![Step::Op(attempt.into_op())], NOW + TIMEOUT);
     executor.submit(backend, Unit { kind: Kind::Lingering(NOW + TIMEOUT), ..pop });
     expect(executor, "Push");

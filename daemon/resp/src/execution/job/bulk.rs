@@ -50,8 +50,8 @@ impl Job {
     }
 
     pub(super) fn prepare_bulk(&mut self) {
-        // No leader checks a large commit for claims.
-        self.fallbacks.searches_claims = true;
+        // No leader checks a large commit for unacknowledged deliveries.
+        self.fallbacks.searches_unacked = true;
         self.estimate_memory();
         // The ordinary lane has run the script without guesses, so another timeout needs no second run to be final.
         self.fallbacks.is_suspect =

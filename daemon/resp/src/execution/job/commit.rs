@@ -77,15 +77,17 @@ impl Job {
         if !self.write_reports(cx) {
             return Ok(self.abandon());
         }
-        if self.fallbacks.searches_claims && self.evaluation.view.keys_with_claim_changes().next().is_some() {
-            return self.search_claims(cx);
+        if self.fallbacks.searches_unacked
+            && self.evaluation.view.keys_with_unacked_changes().next().is_some()
+        {
+            return self.search_unacked(cx);
         }
         let then = self.take_changes();
         mutate!(cx.backend, DeliveryNotPending => let then = super::mutations::omit_pending(then, true));
         mutate!(cx.backend, AcknowledgedEntryKept => let then = super::mutations::omit_pending(then, false));
-        // Without a commit, no leader would report claims.
-        if then.is_empty() && self.evaluation.view.keys_with_claim_changes().next().is_some() {
-            return self.search_claims(cx);
+        // Without a commit, no leader would report unacknowledged deliveries.
+        if then.is_empty() && self.evaluation.view.keys_with_unacked_changes().next().is_some() {
+            return self.search_unacked(cx);
         }
         self.commit(cx, then)
     }
@@ -201,7 +203,7 @@ impl Job {
                     .then
                     .iter()
                     .any(|op| self.inputs.is_drained_by(op) || self.inputs.is_of_groups(op)),
-            unclaimed: self.assumed_unclaimed(),
+            no_unacked: self.assumed_no_unacked(),
             is_immediate: self.is_grouped && !mutated!(cx.backend, GroupedCommitWaits),
         };
         let Some(receipts) = receipts(&mut self.units, cx, &mut transaction) else {

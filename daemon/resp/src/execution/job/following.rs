@@ -177,7 +177,7 @@ impl Job {
             && is_last
             && self.units[0].contention.is_queued
             && !self.turn.is_held()
-            && !self.fallbacks.searches_claims
+            && !self.fallbacks.searches_unacked
             && self.evaluation.view.can_be_laid_over()
         {
             let before = self.evaluation.bytes();

@@ -37,7 +37,7 @@ pub(in crate::execution) struct Inputs {
     pub(super) outbox: Outbox,
     /// The empty record with which each pass starts. If it is recording, the job's reads only look.
     pub(super) uses: Uses,
-    pub(super) may_have_claims: bool,
+    pub(super) may_have_unacked: bool,
     /// The result of [`Self::bytes`] when the current read of misses began.
     pub(super) earlier_bytes: usize,
 }
@@ -125,7 +125,7 @@ impl Inputs {
         if self.limits.policy().escalates {
             view.meter = Meter::new(ORDINARY_BYTES_MAX);
         }
-        view.claim_changes = self.may_have_claims.then(Default::default);
+        view.unacked_changes = self.may_have_unacked.then(Default::default);
         view.listings = self.listings.clone();
         view.outbox = self.outbox.emptied();
         view.uses = self.uses.emptied();

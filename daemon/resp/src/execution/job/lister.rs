@@ -29,7 +29,7 @@ pub(in crate::execution) struct Lister {
     /// The status of the unfinished listing.
     pub(super) status: Locked<Status>,
     cursors: Locked<Cursors>,
-    may_have_claims: bool,
+    may_have_unacked: bool,
     bytes_max: usize,
 }
 
@@ -60,7 +60,7 @@ impl Lister {
             results: Locked::new(earlier),
             status: Locked::default(),
             cursors: backend.cursors.clone(),
-            may_have_claims: backend.redelivers,
+            may_have_unacked: backend.redelivers,
             bytes_max,
         };
         (lister.clone(), Task::new(|io| lister.read_all(io, missed)))
@@ -91,7 +91,7 @@ impl Lister {
     }
 
     async fn read(&self, io: &Io, listing: &Listing) -> Result<Listed, Failure> {
-        let mut walk = match walk(listing, &self.cursors, self.may_have_claims) {
+        let mut walk = match walk(listing, &self.cursors, self.may_have_unacked) {
             Ok(walk) => walk.with_bytes_max(self.bytes_max),
             Err(error) => return listed(&error),
         };
@@ -108,13 +108,13 @@ pub(super) fn scopes_of(backend: &Backend, listing: &Listing) -> Vec<Scope> {
 }
 
 /// The words are checked again, since they may come from an untrusted interpreter.
-fn walk(listing: &Listing, cursors: &Locked<Cursors>, may_have_claims: bool) -> Result<Walk, Reply> {
+fn walk(listing: &Listing, cursors: &Locked<Cursors>, may_have_unacked: bool) -> Result<Walk, Reply> {
     let Listing { words, database, prefixes } = listing;
     let keyspace = Keyspace::new([*database].into_iter(), prefixes);
     let (name, arguments) = words.split_first().ok_or(SYNTAX)?;
     match (&*lowercase(name), arguments) {
         (b"dbsize", []) => Walk::new(Goal::Count, keyspace, None),
-        (b"flushdb", []) => Walk::flush(Goal::List, keyspace, may_have_claims),
+        (b"flushdb", []) => Walk::flush(Goal::List, keyspace, may_have_unacked),
         (b"keys", [pattern]) => Walk::new(Goal::List, keyspace, Some(pattern.clone())),
         (b"scan", [_, ..]) => Ok(Walk::scan(words, keyspace, &cursors.read())?.with_count_min(PAGE_KEYS_MIN)),
         _ => Err(SYNTAX),

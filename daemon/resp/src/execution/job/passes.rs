@@ -61,7 +61,7 @@ impl Job {
         is_atomic: bool,
     ) -> JobResult {
         self.inputs.reset(&self.units, seen);
-        self.inputs.may_have_claims = cx.backend.redelivers;
+        self.inputs.may_have_unacked = cx.backend.redelivers;
         self.inputs.outbox.classes = cx.backend.audience.classes();
         self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
         // A read that may precede the connection's earlier write must be validated after it.

@@ -28,7 +28,6 @@ use haystack_commands::locked::Locked;
 use haystack_commands::protocol::Limit;
 use haystack_commands::view::{Listing, Listings};
 use haystack_instrument::mutate;
-use haystack_wire::claims::claims_tag;
 use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::level::Feature;
@@ -41,6 +40,7 @@ use haystack_wire::message::flush::covers;
 use haystack_wire::message::rows::Base;
 use haystack_wire::message::scope::{KEYS_MAX, SCOPES_MAX, ScopeRequest, Step, contains};
 use haystack_wire::slot::slot_of;
+use haystack_wire::unacked::unacked_tag;
 
 use super::evaluation::Evaluation;
 use super::lister::scopes_of;
@@ -83,9 +83,9 @@ pub(super) struct Scopes {
     interrupted: u32,
 }
 
-/// A key that routes a request to a partition. No transaction locks the tag of a slot's claims.
+/// A key that routes a request to a partition. No transaction locks the tag of a slot's unacknowledged deliveries.
 fn key_in(slots: SlotRange) -> Bytes {
-    Bytes::copy_from_slice(&claims_tag(slots.first))
+    Bytes::copy_from_slice(&unacked_tag(slots.first))
 }
 
 impl Scopes {

@@ -71,10 +71,10 @@ pub(super) fn drafts(cluster: &Cluster) -> usize {
 #[ignore = "tests/run e2e"]
 fn every_type_survives_a_dump_a_backup_and_a_salvage() {
     let mut source = Cluster::bootstrap_keyed(binary("haystackd"), 1, &["--partitions=4", "--durable=true"]);
-    let claims =
+    let unacked =
         json!({ "key": "{haystack.claims.abcde}0123456789abcdefqueue", "type": "list", "elements": ["job"] });
     let input =
-        format!("{SAMPLE}{claims}\n{}", ["hash", "list", "set", "zset", "stream"].map(large).concat());
+        format!("{SAMPLE}{unacked}\n{}", ["hash", "list", "set", "zset", "stream"].map(large).concat());
     run(&source, "load -", input, 0);
     let expected = contents(&source);
     let dump = ok(&source, "dump");
@@ -90,7 +90,7 @@ fn every_type_survives_a_dump_a_backup_and_a_salvage() {
 
     let small = Cluster::found(1, &["--memory-limit=1MiB"]);
     fails(&small, &format!("restore {frozen}"), 3, "`memory_limit`");
-    // Redelivery would move the restored claim to its queue.
+    // Redelivery would move the restored delivery to its queue.
     let (target, mut redis) = with_redis_port(&["--resp-redeliver=false"]);
     for (line, input) in [
         (format!("restore {frozen}"), ""),
@@ -274,9 +274,9 @@ fn a_load_into_one_database_changes_no_other() {
     let mixed = "a\tv\n".repeat(300) + &dump;
     fs::write(&file, &mixed).unwrap();
     fails(&cluster, &format!("load {} --db 2", file.path().display()), 2, "line 301 is of database 1");
-    let claims =
+    let unacked =
         json!({ "key": "{haystack.claims.abcde}0123456789abcdefq", "type": "list", "elements": ["job"] });
-    assert!(run(&cluster, "load - --db 2", claims.to_string(), 2).1.contains("redelivered"));
+    assert!(run(&cluster, "load - --db 2", unacked.to_string(), 2).1.contains("redelivered"));
     assert_eq!(contents(&cluster), before);
     assert!(run(&cluster, "load - --db 2", mixed, 2).1.contains("one database"));
     fails(&cluster, "get k --db 2", 1, "no key");

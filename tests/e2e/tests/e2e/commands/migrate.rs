@@ -224,19 +224,19 @@ fn mirror_deletes_what_the_source_no_longer_has_but_only_in_the_imported_databas
 #[test]
 #[ignore = "tests/run e2e: needs redis-server"]
 fn mirror_and_a_partial_dump_report_elements_that_await_redelivery() {
-    // Without a Redis port, nothing requeues the claim.
+    // Without a Redis port, nothing requeues the unacknowledged delivery.
     let cluster = cluster();
     let redis = Redis::start(&[]);
-    let claims =
+    let unacked =
         json!({ "key": "{haystack.claims.abcde}0123456789abcdefq", "type": "list", "elements": ["job"] });
-    run(&cluster, "load -", claims.to_string(), 0);
+    run(&cluster, "load -", unacked.to_string(), 0);
     assert_eq!(
         problems(&import(&cluster, &format!("{} --mirror --yes", redis.address), 1)),
         json!({ "claimed": 1 })
     );
     import(&cluster, &format!("{}/1 --mirror --yes", redis.address), 0);
-    let has_claims = |line| run(&cluster, line, "", 0).0.contains("{haystack.claims.");
-    assert_eq!(["dump --db 0", "dump --prefix q", "dump --db 1"].map(has_claims), [true, true, false]);
+    let has_unacked = |line| run(&cluster, line, "", 0).0.contains("{haystack.claims.");
+    assert_eq!(["dump --db 0", "dump --prefix q", "dump --db 1"].map(has_unacked), [true, true, false]);
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn wait_ends_with_client_unblock_a_revoked_token_or_a_stop() {
 
 #[test]
 #[ignore = "tests/run redis"]
-fn claims_in_a_backup_are_requeued_after_its_restore() {
+fn unacked_deliveries_in_a_backup_are_requeued_after_its_restore() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup").display().to_string();
     let source = Store::start(REDELIVER);

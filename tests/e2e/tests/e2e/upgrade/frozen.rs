@@ -83,7 +83,7 @@ fn await_expiry(deployment: &Deployment) {
 }
 
 /// Takes the job that a worker had popped when the daemons were killed, once it is back in its queue.
-fn take_claimed_job(deployment: &Deployment) {
+fn take_unacked_job(deployment: &Deployment) {
     let mut redis = deployment.connect("n1");
     let job = poll("the job", || query::<Vec<String>>(&mut redis, "LRANGE claimed 0 -1").unwrap().pop());
     assert_eq!(job, "job");
@@ -189,7 +189,7 @@ fn a_dump_at_level_3_shows_a_reserved_key_under_the_name_that_it_was_given() {
 
 fn check_level_4(alive: usize) {
     let mut deployment = start(4, 3, alive);
-    take_claimed_job(&deployment);
+    take_unacked_job(&deployment);
     await_expiry(&deployment);
     deployment.await_level(Level::OLDEST);
     check_three_nodes(&mut deployment);
@@ -241,7 +241,7 @@ fn level_7_is_raised_and_serves() {
 #[test]
 fn level_8_serves() {
     let mut deployment = start(8, 1, 1);
-    take_claimed_job(&deployment);
+    take_unacked_job(&deployment);
     await_expiry(&deployment);
     check_serves(&mut deployment);
     check_dates(&deployment);

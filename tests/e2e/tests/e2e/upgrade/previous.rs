@@ -101,8 +101,9 @@ fn contents(redis: &mut Raw) -> Vec<String> {
     values
 }
 
-/// Pops a job from a list and one from a sorted set. Their claims last while the returned connections stay idle.
-fn claim(port: SocketAddr, queue: &str) -> [Raw; 2] {
+/// Pops a job from a list and one from a sorted set. Their unacknowledged deliveries last while the returned
+/// connections stay idle.
+fn pop_unacked(port: SocketAddr, queue: &str) -> [Raw; 2] {
     [(0, "RPUSH @ job", "BLPOP @ 0"), (15, "ZADD @ 1.5 job", "BZPOPMIN @ 0")].map(|(db, push, pop)| {
         let mut worker = connect(port);
         run(&mut worker, &format!("SELECT {db}"));
@@ -112,7 +113,7 @@ fn claim(port: SocketAddr, queue: &str) -> [Raw; 2] {
     })
 }
 
-/// Waits until the jobs of [`claim`] are back, once each.
+/// Waits until the jobs of [`pop_unacked`] are back, once each.
 fn await_redelivery(port: SocketAddr, queue: &str) {
     let mut redis = connect(port);
     let read = format!("SELECT 0; LRANGE {queue} 0 -1; SELECT 15; ZSCORE {queue} job");
@@ -177,8 +178,8 @@ fn a_rolling_upgrade_and_rollback_under_load_keep_all_data() {
         for (step, (node, haystackd)) in (1..).zip(steps) {
             cluster.use_haystackd(haystackd.clone());
             if node == 2 && step > 1 {
-                // Killing the last daemon of a release leaves its claims to the other release.
-                workers.push(claim(ports[node], &format!("queue-{step}")));
+                // Killing the last daemon of a release leaves its deliveries to the other release.
+                workers.push(pop_unacked(ports[node], &format!("queue-{step}")));
                 cluster.kill(NODES[node]);
             } else {
                 cluster.stop(NODES[node]);
@@ -218,11 +219,11 @@ fn check_stored_data(writer: fn(&str) -> PathBuf, reader: fn(&str) -> PathBuf) {
         let elements: Vec<_> = (start..start + PAGE_LEN).map(|number| format!("{number:01000}")).collect();
         run(&mut redis, &format!("RPUSH large {}", elements.join(" ")));
     }
-    let _early = claim(port, "early");
+    let _early = pop_unacked(port, "early");
     let checkpoint = checkpoint(&source, &ctl);
     records.extend(ctl.load("late", 500));
     extend(&mut redis, 2);
-    let _late = claim(port, "late");
+    let _late = pop_unacked(port, "late");
     let expected = contents(&mut redis);
     let last_token = ctl.token();
     let versioned = ctl.json("get data-early-0");
@@ -252,7 +253,7 @@ fn check_stored_data(writer: fn(&str) -> PathBuf, reader: fn(&str) -> PathBuf) {
         ctl.read(line, &file);
         opened.push((cluster, port, line));
     }
-    // All clusters run at once, so that their claims time out together.
+    // All clusters run at once, so that their deliveries time out together.
     for (cluster, port, origin) in &opened {
         assert!(contents(&mut connect(*port)) == expected, "{origin}");
         // Backups and dumps hold the remaining time instead of the date.
@@ -263,7 +264,7 @@ fn check_stored_data(writer: fn(&str) -> PathBuf, reader: fn(&str) -> PathBuf) {
 }
 
 /// Splits the only partition, which makes the daemon checkpoint the new half. Waits until that file holds every type and a
-/// claim, and returns its path.
+/// delivery, and returns its path.
 fn checkpoint(cluster: &Cluster, ctl: &Ctl) -> PathBuf {
     ctl.ok("split 1 --wait");
     let mut names = TYPES.map(|(name, ..)| name).to_vec();

@@ -5,7 +5,7 @@ use haystack_core::store::Store;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::internal::claimed_queue;
+use haystack_wire::internal::unacked_queue;
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{Change, Decision, EventKind, Verdict};
 use haystack_wire::message::flush::Flush;
@@ -16,7 +16,7 @@ use super::{Model, SessionOp};
 use crate::check::{Check, ensure};
 
 fn covers(flush: &Flush, key: &[u8]) -> bool {
-    let key = claimed_queue(key).unwrap_or(key);
+    let key = unacked_queue(key).unwrap_or(key);
     flush.scopes.iter().any(|it| {
         Database::showing(key) == Some(it.database) && Database::split(key).1.starts_with(&it.prefix)
     })

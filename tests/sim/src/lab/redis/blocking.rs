@@ -160,8 +160,8 @@ pub(crate) fn pops_of_unknown_outcome(seed: u64, mutations: Mutations) -> Check 
     queues.expect(0, &["5"])
 }
 
-/// A gateway holds claims for longer than a lease lasts. Then it dies, and all nodes lose power.
-pub(crate) fn claims_of_a_dead_gateway(seed: u64, mutations: Mutations) -> Check {
+/// A gateway holds unacknowledged deliveries for longer than a lease lasts. Then it dies, and all nodes lose power.
+pub(crate) fn deliveries_of_a_dead_gateway(seed: u64, mutations: Mutations) -> Check {
     let mut queues = Queues::new(seed, true, mutations)?;
     queues.send(PRODUCERS, &["RPUSH a 1 2 3"])?;
     queues.send(CONSUMERS, &["BLPOP a 0", "BLPOP a 0"])?;
@@ -173,8 +173,8 @@ pub(crate) fn claims_of_a_dead_gateway(seed: u64, mutations: Mutations) -> Check
     queues.expect(30, &["2", "3"])
 }
 
-/// Queues are deleted or expire while another gateway holds claims on them, or is just popping. Then that gateway dies.
-pub(crate) fn claims_on_deleted_queues(seed: u64, mutations: Mutations) -> Check {
+/// Queues are deleted or expire while another gateway holds their deliveries, or is just popping. Then that gateway dies.
+pub(crate) fn deliveries_from_deleted_queues(seed: u64, mutations: Mutations) -> Check {
     let mut queues = Queues::new(seed, true, mutations)?;
     queues.send(PRODUCERS, &["RPUSH a 1 2", "RPUSH b 3", "RPUSH c 4", "EXPIRE c 5", "RPUSH d 5"])?;
     ["a", "b", "c", "d"].iter().try_for_each(|key| queues.send(CONSUMERS, &[&format!("BLPOP {key} 0")]))?;

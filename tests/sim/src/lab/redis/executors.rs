@@ -211,8 +211,8 @@ pub(crate) fn a_read_behind_an_uncertain_unit(seed: u64, mutations: Mutations) -
     await_gateways(&mut sim, "the final reads")
 }
 
-/// An origin is cut off from its pop's report until its session has expired. It must requeue the claim itself, since its
-/// other claims on that queue would keep their common lease alive.
+/// An origin is cut off from its pop's report until its session has expired. It must requeue the unacknowledged delivery
+/// itself, since its other deliveries from that queue would keep their common lease alive.
 pub(crate) fn a_forwarded_pop_that_is_forgotten(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(seed, 1, mutations);
     scenario.session_ttl = Duration::from_secs(2);
@@ -234,7 +234,7 @@ pub(crate) fn a_forwarded_pop_that_is_forgotten(seed: u64, mutations: Mutations)
     sim.pass(3 * SECONDS)?;
     let mut requeued = 0;
     for_each_gateway(&mut sim, |driver| {
-        ensure!(driver.is_idle(), Progress, "the element stays claimed");
+        ensure!(driver.is_idle(), Progress, "the element stays unacknowledged");
         requeued += driver
             .threads
             .gateway(0)

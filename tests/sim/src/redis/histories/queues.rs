@@ -113,7 +113,7 @@ impl History {
                 .any(|purge| purge.outcome != WriteOutcome::Never && !purge.precedes(job.push))
     }
 
-    /// Checks that no job has outlived a deletion of its queue, even if it was claimed then.
+    /// Checks that no job has outlived a deletion of its queue, even if it was unacknowledged then.
     pub(in crate::redis) fn check_purges(&self, waiting: &[usize]) -> Check {
         for (id, job) in self.jobs.iter().enumerate().filter(|(_, job)| job.queue == PURGED) {
             for purge in
@@ -182,7 +182,7 @@ impl History {
 
     /// Checks that no pop skipped an older job, unless that job may have been on its way back to the queue.
     pub(in crate::redis) fn check_order(&self, settings: &Gateways, waiting: &[usize]) -> Check {
-        // A gateway requeues the claims of a pop whose outcome is forgotten, without telling the client.
+        // A gateway requeues the unacknowledged deliveries of a pop whose outcome is forgotten, without telling the client.
         if settings.redelivers && settings.forgets_outcomes {
             return Ok(());
         }

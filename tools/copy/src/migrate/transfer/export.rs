@@ -75,7 +75,7 @@ impl Transfer<'_> {
             copies.push((shard, database, sent.map(|()| names)?));
         }
         // This precedes the verification, so that an element which is just being redelivered is seen by one of the two.
-        self.report_claims(&Vec::from_iter(present.iter().map(|(_, database)| *database)))?;
+        self.report_unacked(&Vec::from_iter(present.iter().map(|(_, database)| *database)))?;
         copies
             .into_iter()
             .try_for_each(|(shard, database, names)| self.find_deleted(shard, database, names))?;

@@ -79,7 +79,7 @@ impl Transfer<'_> {
         }
         // This precedes the verification, so that an element which is just being redelivered is seen by one of the two.
         if self.report.is_mirror {
-            self.report_claims(&Vec::from_iter(copies.iter().map(|(_, database, _)| *database)))?;
+            self.report_unacked(&Vec::from_iter(copies.iter().map(|(_, database, _)| *database)))?;
         }
         // The verification finds the databases anew, instead of relying on the copy's list.
         let current = remote.shards(self.report.is_mirror)?;

@@ -14,24 +14,24 @@ use super::super::report::Cause;
 use super::super::server::{Server, command, error_text};
 use super::super::topology::Topology;
 use super::Transfer;
-use crate::collections::claimed_queues;
 use crate::collections::reader::{self, batches};
 use crate::collections::spool::Spool;
+use crate::collections::unacked_queues;
 use crate::failure::Failure;
 use crate::output::count;
 
 impl Transfer<'_> {
     /// The selected queues to which redelivery could return elements after the copy.
-    pub(super) fn find_claims(&self, databases: &[Database]) -> Result<Vec<Bytes>, Failure> {
-        let queues: Result<Vec<_>, _> = claimed_queues(&self.client).collect();
+    pub(super) fn find_unacked(&self, databases: &[Database]) -> Result<Vec<Bytes>, Failure> {
+        let queues: Result<Vec<_>, _> = unacked_queues(&self.client).collect();
         let mut queues = queues.map_err(|error| self.context.client_failure(&error, false))?;
         queues.retain(|queue| Database::showing(queue).is_some_and(|it| databases.contains(&it)));
         queues.retain(|queue| Database::split(queue).1.starts_with(self.prefix));
         Ok(queues)
     }
 
-    pub(super) fn report_claims(&mut self, databases: &[Database]) -> Result<(), Failure> {
-        for queue in self.find_claims(databases)? {
+    pub(super) fn report_unacked(&mut self, databases: &[Database]) -> Result<(), Failure> {
+        for queue in self.find_unacked(databases)? {
             self.report.add(Database::split(&queue).0, &queue, Cause::Claimed.into());
         }
         Ok(())

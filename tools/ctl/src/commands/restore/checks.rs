@@ -1,7 +1,7 @@
 //! Checks whether a backup can be restored into a cluster.
 
 use haystack_client::{SlotRange, Status};
-use haystack_copy::holds_claims;
+use haystack_copy::holds_unacked;
 use haystack_copy::lines::Record;
 use haystack_copy::restore::FLIGHTS;
 use haystack_elements::{Element, elements_of};
@@ -112,8 +112,8 @@ impl Sizes {
             slot.add(Size::of_row(self.collections, row.subkey.len(), bytes), packed);
             self.longest_row.add(bytes, key);
         }
-        // A claim is longer than the element that it holds, so only the limit on rows applies to it.
-        if !holds_claims(record) {
+        // An unacknowledged delivery is longer than the element that it holds, so only the limit on rows applies to it.
+        if !holds_unacked(record) {
             let longest = part.as_ref().and_then(|part| elements_of(part).iter().map(Element::longest).max());
             self.longest.add(longest.unwrap_or(value.len()), key);
         }
@@ -212,7 +212,7 @@ fn head_of(part: &Part) -> Head {
 
 #[cfg(test)]
 mod tests {
-    use haystack_wire::claims::claim_key;
+    use haystack_wire::unacked::unacked_key;
     use serde_json::json;
 
     use super::*;
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_applies_the_limit_on_rows_to_stream_entries_and_claims() {
+    fn restore_applies_the_limit_on_rows_to_stream_entries_and_unacked_deliveries() {
         let mut status = status_of(1);
         status.counters.push(("limits.value_bytes".into(), 100));
         let refusal = |line: serde_json::Value| {
@@ -260,6 +260,6 @@ mod tests {
         assert!(entry.contains("`s` has 404 bytes, and n1 allows 264"), "{entry}");
         let list = |key: &str| refusal(json!({ "key": key, "type": "list", "elements": ["v".repeat(120)] }));
         assert!(list("queue").contains("120 bytes"));
-        assert_eq!(list(str::from_utf8(&claim_key(7, b"queue")).unwrap()), "");
+        assert_eq!(list(str::from_utf8(&unacked_key(7, b"queue")).unwrap()), "");
     }
 }

@@ -13,14 +13,14 @@ fn blind_write() -> Request {
 
 #[test]
 fn a_refusal_without_a_reason_gets_the_one_that_its_request_allows() {
-    let claims = |commit: &mut Commit| commit.options.unclaimed = KeyFilter::ALL;
+    let unacked = |commit: &mut Commit| commit.options.no_unacked = KeyFilter::ALL;
     let guard = |commit: &mut Commit| commit.absences = [(key(0), LogIndex(1))].into();
     for (request, refusal) in [
         (increment(&[0]), Refusal::Forbidden),
         (write(), Refusal::Declined(Decline::BlindWrite)),
         (merged(increment(&[0])), Refusal::Declined(Decline::Watched)),
         (merged(increment(&[0, 7])), Refusal::Declined(Decline::Watched)),
-        (changed(merged(increment(&[0])), claims), Refusal::Declined(Decline::Claimed)),
+        (changed(merged(increment(&[0])), unacked), Refusal::Declined(Decline::Unacked)),
         (changed(merged(increment(&[0])), guard), Refusal::Declined(Decline::Guard)),
     ] {
         let mut sim = ClientSim::ready(2);

@@ -39,7 +39,7 @@ fn envelopes_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
         (CommitOptions { is_immediate: true, ..plain }, "1f 00 00 01 00"),
         (CommitOptions { is_draining: true, ..plain }, "1f 00 00 00 01"),
         (
-            CommitOptions { unclaimed: crate::key_filter::KeyFilter::default().with(b""), ..plain },
+            CommitOptions { no_unacked: crate::key_filter::KeyFilter::default().with(b""), ..plain },
             "1f 00 00 00 00 1d 0000000000000804",
         ),
     ] {

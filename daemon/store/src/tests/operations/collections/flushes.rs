@@ -1,10 +1,10 @@
 //! Flushes: tombstones, and the freeing of the keys that they hide.
 
-use haystack_wire::claims::claim_key;
 use haystack_wire::database::Database;
 use haystack_wire::message::flush::Flush;
 use haystack_wire::named_lock::{is_owner, owner};
 use haystack_wire::slot::SLOTS;
+use haystack_wire::unacked::unacked_key;
 
 use super::*;
 
@@ -181,14 +181,14 @@ fn watchers_get_one_deletion_for_each_flushed_key_and_the_first_ones_at_once() {
 }
 
 #[test]
-fn a_flush_deletes_the_claims_and_waits_for_the_locks_of_its_own_keys_only() {
+fn a_flush_deletes_the_deliveries_and_waits_for_the_locks_of_its_own_keys_only() {
     let mut log = Log::with_keys(0);
-    let claims = [0, 1, 2].map(|database| claim_key(7, &stored(database, "queue")));
-    log.transact(1, all(claims.clone().map(|key| (key, push(0..1)))), false);
-    log.prepare(1, &claims[1]);
+    let unacked = [0, 1, 2].map(|database| unacked_key(7, &stored(database, "queue")));
+    log.transact(1, all(unacked.clone().map(|key| (key, push(0..1)))), false);
+    log.prepare(1, &unacked[1]);
     log.prepare(1, &stored(2, "absent"));
     assert_eq!([0, 1, 2].map(|database| log.flush(1, database, "")), [true, false, false]);
-    assert_eq!(claims.map(|key| log.store.keys().get(&key).is_some()), [false, true, true]);
+    assert_eq!(unacked.map(|key| log.store.keys().get(&key).is_some()), [false, true, true]);
 }
 
 #[test]

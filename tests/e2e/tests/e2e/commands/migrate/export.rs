@@ -85,8 +85,8 @@ fn a_key_that_does_not_fit_or_is_refused_leaves_nothing_and_evicts_nothing() {
 fn jobs_that_await_redelivery_are_reported() {
     let cluster = cluster();
     let redis = Redis::start(&[]);
-    let claims =
+    let unacked =
         json!({ "key": "{haystack.claims.abcde}0123456789abcdefq", "type": "list", "elements": ["job"] });
-    run(&cluster, "load -", claims.to_string(), 0);
+    run(&cluster, "load -", unacked.to_string(), 0);
     assert_eq!(problems(&export(&cluster, &redis.address, 1)), json!({ "claimed": 1 }));
 }

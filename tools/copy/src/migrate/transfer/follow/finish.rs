@@ -24,7 +24,7 @@ pub(super) struct Obstacles {
     /// The selected databases with keys that the cluster has no database for, and their sizes.
     surplus: Vec<(u32, u64)>,
     /// The queues whose popped elements the cluster may redeliver.
-    claimed: Vec<Bytes>,
+    unacked_queues: Vec<Bytes>,
     /// The number of possibly stale copies in each database.
     leftovers: Vec<(Database, u64)>,
 }
@@ -37,7 +37,7 @@ impl Obstacles {
         for (database, keys) in self.leftovers {
             report.add_database(database.number().into(), keys, Cause::Leftover.into());
         }
-        for queue in self.claimed {
+        for queue in self.unacked_queues {
             report.add(Database::split(&queue).0, &queue, Cause::Claimed.into());
         }
     }
@@ -115,12 +115,12 @@ impl Follower<'_, '_> {
             }
         }
         let databases = Vec::from_iter(self.source.lanes.iter().map(|lane| lane.database));
-        let mut claimed = self.transfer.find_claims(&databases)?;
+        let mut unacked_queues = self.transfer.find_unacked(&databases)?;
         if !self.transfer.report.is_mirror {
             // The other queues belong to the cluster's own applications.
-            claimed = Vec::from_iter(self.in_source(&claimed)?);
+            unacked_queues = Vec::from_iter(self.in_source(&unacked_queues)?);
         }
-        Ok(Obstacles { surplus, claimed, leftovers: self.others.leftovers() })
+        Ok(Obstacles { surplus, unacked_queues, leftovers: self.others.leftovers() })
     }
 
     /// Reports the keys that were written between two surveys. `late` also names keys that have expired or were evicted,

@@ -127,9 +127,9 @@ fn what_the_applications_would_miss_is_told_in_time_and_the_advice_ends_the_warn
 fn a_follower_is_ready_only_once_no_job_awaits_redelivery() {
     let cluster = cluster();
     let mut redis = Redis::start(&[]);
-    let claims =
+    let unacked =
         json!({ "key": "{haystack.claims.abcde}0123456789abcdefq", "type": "list", "elements": ["job"] });
-    run(&cluster, "load -", claims.to_string(), 0);
+    run(&cluster, "load -", unacked.to_string(), 0);
     redis.run("RPUSH q a");
     let follower = Follower::spawn(&cluster, &redis.address);
     let said = follower.until("would end with status 1");

@@ -1,27 +1,27 @@
-//! Makes a commit delete or expire the claims on a queue with the queue.
+//! Makes a commit delete or expire a queue's unacknowledged deliveries with the queue.
 //!
-//! A commit that deletes, replaces or renames a queue, or changes its expiry, must do the same to the queue's claim keys.
-//! An emptied queue is an absent key, so any key may have claims. A search by the gateway would double the cost of `DEL`,
-//! so the leaders check instead:
+//! A commit that deletes, replaces or renames a queue, or changes its expiry, must do the same to the queue's delivery
+//! keys. An emptied queue is an absent key, so any key may have deliveries. A search by the gateway would double the cost
+//! of `DEL`, so the leaders check instead:
 //!
 //! 1. The commit's envelope has a 64-bit Bloom filter of the affected keys. A plain `SET` has none, since no element
 //!    returns to a string.
-//! 2. A leader refuses the commit if a matching key has claims, or gets some from an unapplied entry. The refused commit
-//!    does not enter the log.
-//! 3. The unit then runs as a job, which lists the claim keys, adds them to its writes, and commits without a filter.
+//! 2. A leader refuses the commit if a matching key has deliveries, or gets some from an unapplied entry. The refused
+//!    commit does not enter the log.
+//! 3. The unit then runs as a job, which lists the delivery keys, adds them to its writes, and commits without a filter.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use haystack_client_core::data::cursor::{After, Cursor};
 use haystack_client_core::data::{Request, Tag};
-use haystack_wire::claims::claims_tag;
-use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::database::UNACKED_PREFIX;
 use haystack_wire::ids::Slot;
 use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 use haystack_wire::slot::slot_of;
+use haystack_wire::unacked::unacked_tag;
 
 use super::{Context, Job, JobResult, Phase, Progress, check_key_count};
 use crate::execution::backend::{Failure, Outcome, Owner, Reader};
@@ -42,9 +42,9 @@ pub(in crate::execution) fn removed_keys(transaction: &Transaction) -> KeyFilter
     removals.fold(KeyFilter::default(), |filter, op| filter.with(&op.key))
 }
 
-/// A listing of claim keys, one partition at a time.
+/// A listing of delivery keys, one partition at a time.
 #[derive(Debug, Default)]
-pub(in crate::execution) struct ClaimSearch {
+pub(in crate::execution) struct UnackedSearch {
     /// The slots of the queues.
     slots: BTreeSet<Slot>,
     cursor: Cursor<After>,
@@ -54,18 +54,18 @@ pub(in crate::execution) struct ClaimSearch {
 }
 
 impl Job {
-    /// The keys for which the commit is correct only if they have no claims.
-    pub(super) fn assumed_unclaimed(&self) -> KeyFilter {
+    /// The keys for which the commit is correct only if they have no deliveries.
+    pub(super) fn assumed_no_unacked(&self) -> KeyFilter {
         self.evaluation
             .view
-            .keys_with_claim_changes()
-            .filter(|_| !self.fallbacks.searches_claims)
+            .keys_with_unacked_changes()
+            .filter(|_| !self.fallbacks.searches_unacked)
             .fold(KeyFilter::default(), |filter, key| filter.with(key))
     }
 
-    /// Finds the claims, and then commits. The queues were read earlier, so a pop or return that the search misses
+    /// Finds the deliveries, and then commits. The queues were read earlier, so a pop or return that the search misses
     /// changes a version that the commit tests.
-    pub(super) fn search_claims(&mut self, cx: &mut Context<'_>) -> JobResult {
+    pub(super) fn search_unacked(&mut self, cx: &mut Context<'_>) -> JobResult {
         if self.is_grouped {
             return Ok(self.abandon());
         }
@@ -76,23 +76,23 @@ impl Job {
         // If nothing is found, the job must still check that no element has returned since its read. A turn has
         // kept returns out, and checking again after it could go on forever.
         self.attempt.is_atomic &= self.turn.count > 0;
-        self.fallbacks.searches_claims = true;
+        self.fallbacks.searches_unacked = true;
         let slots: BTreeSet<_> =
-            self.evaluation.view.keys_with_claim_changes().map(|key| slot_of(key)).collect();
+            self.evaluation.view.keys_with_unacked_changes().map(|key| slot_of(key)).collect();
         let ends = slots.first().zip(slots.last());
         let cursor = ends.map(|(&first, &last)| Cursor::new(SlotRange { first, last })).unwrap_or_default();
-        self.continue_search(cx, Box::new(ClaimSearch { slots, cursor, ..ClaimSearch::default() }))
+        self.continue_search(cx, Box::new(UnackedSearch { slots, cursor, ..UnackedSearch::default() }))
     }
 
-    fn continue_search(&mut self, cx: &mut Context<'_>, mut search: Box<ClaimSearch>) -> JobResult {
+    fn continue_search(&mut self, cx: &mut Context<'_>, mut search: Box<UnackedSearch>) -> JobResult {
         while search.cursor.is_due() {
             let map = cx.backend.client.map();
             let range = map.and_then(|map| search.cursor.take_due(map)).ok_or_else(Failure::no_map)?;
             let mut slots = search.slots.range(range.slots().first..=range.slots().last);
             let Some(&first) = slots.next() else { continue };
             let prefix = match slots.next() {
-                Some(_) => CLAIMS_PREFIX.into(),
-                None => Bytes::copy_from_slice(&claims_tag(first)),
+                Some(_) => UNACKED_PREFIX.into(),
+                None => Bytes::copy_from_slice(&unacked_tag(first)),
             };
             let request = Request::Query(range.query(prefix, PAGE_BYTES, false));
             search.tag = range.tag();
@@ -102,20 +102,20 @@ impl Job {
             return Ok(Progress::Waits);
         }
         let mut then = self.take_changes();
-        let op = |key: Bytes| Some(Op { action: self.evaluation.view.claims_action(&key)?, key });
+        let op = |key: Bytes| Some(Op { action: self.evaluation.view.unacked_action(&key)?, key });
         then.extend(search.found.into_iter().filter_map(op));
         self.commit(cx, then)
     }
 
-    pub(super) fn on_claims(
+    pub(super) fn on_unacked(
         &mut self,
         cx: &mut Context<'_>,
-        mut search: Box<ClaimSearch>,
+        mut search: Box<UnackedSearch>,
         outcome: Outcome,
     ) -> JobResult {
         let page = search.cursor.get_mut(search.tag).ok_or_else(Failure::unexpected)?.read(outcome)?;
         let keys = page.entries.iter().map(|entry| &entry.listed.key);
-        for key in keys.filter(|key| self.evaluation.view.claims_action(key).is_some()) {
+        for key in keys.filter(|key| self.evaluation.view.unacked_action(key).is_some()) {
             search.found.insert(Bytes::copy_from_slice(key));
         }
         check_key_count(self.inputs.needs.len() + search.found.len(), self.inputs.limits.probed_keys)?;

@@ -25,7 +25,7 @@ fn ctl(store: &Store, line: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn claims(store: &Store) -> Vec<Value> {
+fn unacked(store: &Store) -> Vec<Value> {
     ctl(store, "--json list {haystack.claims.")
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
@@ -35,7 +35,7 @@ fn claims(store: &Store) -> Vec<Value> {
 /// Disconnects workers, and waits until nothing can return any more.
 fn settle<T>(store: &Store, workers: T) {
     drop(workers);
-    poll("the end of all claims", || claims(store).is_empty().then_some(()));
+    poll("the end of all deliveries", || unacked(store).is_empty().then_some(()));
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn the_jobs_of_a_queue_that_haystackctl_has_deleted_do_not_return() {
 
 #[test]
 #[ignore = "tests/run redis"]
-fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue() {
+fn restored_and_loaded_deliveries_return_although_their_daemon_still_uses_the_queue() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::start(&[]);
     let dir = dir.path().display();
@@ -102,7 +102,7 @@ fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue(
     ctl(&store, &format!("load {dir}/dump"));
     ctl(&store, &format!("load {dir}/dump --db 4"));
     drop(replaced);
-    poll("only the live claims to remain", || (claims(&store).len() == 2).then_some(()));
+    poll("only the live deliveries to remain", || (unacked(&store).len() == 2).then_some(()));
     for database in 0..5 {
         let jobs = ask(&mut admin, &format!("SELECT {database};LRANGE q 0 -1"));
         assert_eq!(jobs, "*2 $7 claimed $7 waiting", "database {database}");
@@ -111,7 +111,7 @@ fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue(
 
 #[test]
 #[ignore = "tests/run redis"]
-fn a_restore_skips_the_claims_of_kept_queues() {
+fn a_restore_skips_the_unacked_deliveries_of_kept_queues() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::start(&[]);
     let file = format!("{}/backup", dir.path().display());
@@ -121,19 +121,19 @@ fn a_restore_skips_the_claims_of_kept_queues() {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stderr).contains("within 15 s")
     };
-    // The backup has only the claims of `q2`, because the pop empties it.
+    // The backup has only the unacknowledged deliveries of `q2`, because the pop empties it.
     ask(&mut admin, "RPUSH q1 j1 j2;RPUSH q2 j1");
     let workers = ["BLPOP q1 0", "BLPOP q2 0"].map(|pop| hold(&store, 0, pop));
     ctl(&store, &format!("backup {file}"));
     let dump = ctl(&store, "dump");
     let restore = ["restore", &file, "--prefix", "q"];
     settle(&store, workers);
-    assert!(!announces_jobs(&restore) && claims(&store).is_empty());
+    assert!(!announces_jobs(&restore) && unacked(&store).is_empty());
 
     assert_eq!(ask(&mut admin, "DEL q1 q2"), ":2");
     assert!(announces_jobs(&restore));
     settle(&store, ());
-    assert!(!announces_jobs(&restore) && claims(&store).is_empty());
+    assert!(!announces_jobs(&restore) && unacked(&store).is_empty());
     assert_eq!(ask(&mut admin, "LRANGE q1 0 -1"), "*2 $2 j1 $2 j2");
     assert_eq!(ask(&mut admin, "LRANGE q2 0 -1"), "*1 $2 j1");
 
@@ -143,12 +143,12 @@ fn a_restore_skips_the_claims_of_kept_queues() {
 
 #[test]
 #[ignore = "tests/run redis"]
-fn the_claimed_jobs_of_a_recreated_queue_return_to_its_copy() {
+fn the_unacked_jobs_of_a_recreated_queue_return_to_its_copy() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::start(&[]);
     let file = format!("{}/backup", dir.path().display());
     let mut admin = store.raw(1);
-    // The backup has only the claims of `{q}2`. The copy of `q1` lies in another slot.
+    // The backup has only the deliveries of `{q}2`. The copy of `q1` lies in another slot.
     ask(&mut admin, "RPUSH q1 j1 j2;RPUSH {q}2 j1");
     let workers = ["BLPOP q1 0", "BLPOP {q}2 0"].map(|pop| hold(&store, 0, pop));
     ctl(&store, &format!("backup {file}"));

@@ -1,13 +1,13 @@
-//! The steps that put popped elements back, and the stored claims of redelivery.
+//! The steps that put popped elements back, and the unacknowledged deliveries that redelivery stores.
 //!
-//! With redelivery, a pop also stores its element as a *claim*, so that the element can return to its queue if the client
-//! or the gateway dies.
+//! With redelivery, a pop also stores its element as an *unacknowledged delivery*, so that the element can return to its
+//! queue if the client or the gateway dies.
 //!
 //! # Format
 //!
-//! A gateway's claims on a queue are the rows of a list, whose key is `{haystack.claims.TAG}GATEWAY` followed by the
-//! queue's key. The five letters of `TAG` put the list into the queue's slot, so a claim adds no partition to a pop.
-//! `GATEWAY` is 16 random hexadecimal digits, chosen at each start.
+//! A gateway's deliveries from a queue are the rows of a list, whose key is `{haystack.claims.TAG}GATEWAY` followed by
+//! the queue's key. The five letters of `TAG` put the list into the queue's slot, so a delivery adds no partition to a
+//! pop. `GATEWAY` is 16 random hexadecimal digits, chosen at each start.
 //!
 //! A row's subkey is a 64-bit number that the gateway never reuses. Its value begins with 1 for a list's front, 2 for its
 //! back, or 3 and a score of 8 bytes. A varint with the queue's time to live in milliseconds, or 0, and the element
@@ -15,24 +15,24 @@
 //!
 //! # A full store
 //!
-//! A full partition admits a claim's small overhead if the same commit shrinks other keys. A participant of a transaction
-//! cannot see that, so a refused pop runs again on the one key that had an element.
+//! A full partition admits a delivery's small overhead if the same commit shrinks other keys. A participant of a
+//! transaction cannot see that, so a refused pop runs again on the one key that had an element.
 //!
-//! # Restored claims
+//! # Restored deliveries
 //!
-//! The gateway of a restored claim may still run, and would renew its lease forever. `haystackctl restore` and `load`
-//! therefore replace `GATEWAY` with six zeros and a hash, except in a full restore into another cluster.
+//! The gateway of a restored delivery may still run, and would renew its lease forever. `haystackctl restore` and
+//! `load` therefore replace `GATEWAY` with six zeros and a hash, except in a full restore into another cluster.
 //!
-//! `restore --prefix` writes claims after all queues. Without `--overwrite`, it skips the claims on a queue that exists,
-//! and its JSON counts them as `kept`. It first writes a temporary marker key for each absent queue that has claims, and
-//! deletes the markers when it is complete. If an interrupted restore is repeated within 7 days, the marked queues still
-//! get their claims. An element may then return twice.
+//! `restore --prefix` writes deliveries after all queues. Without `--overwrite`, it skips the deliveries from a queue
+//! that exists, and its JSON counts them as `kept`. It first writes a temporary marker key for each absent queue that
+//! has deliveries, and deletes the markers when it is complete. If an interrupted restore is repeated within 7 days, the
+//! marked queues still get their deliveries. An element may then return twice.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::codec::{Reader, put_varint};
-use haystack_wire::internal::claimed_queue;
+use haystack_wire::internal::unacked_queue;
 use haystack_wire::layout::list::Pushes;
 use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::Scored;
@@ -46,9 +46,9 @@ use crate::op::Op;
 use crate::protocol::{OK, Reply};
 use crate::view::{Need, View};
 
-/// The queue whose claims a key holds.
-pub fn queue_of(claim_key: &Bytes) -> Option<Bytes> {
-    claimed_queue(claim_key).map(|queue| claim_key.slice_ref(queue))
+/// The queue whose deliveries a key holds.
+pub fn queue_of(unacked_key: &Bytes) -> Option<Bytes> {
+    unacked_queue(unacked_key).map(|queue| unacked_key.slice_ref(queue))
 }
 
 /// Where an element was before its pop.
@@ -77,7 +77,7 @@ impl Element {
         size_of::<Self>() + self.value.len()
     }
 
-    /// The value of the element's claim. This format is stored.
+    /// The value of the element's delivery. This format is stored.
     fn encode(&self) -> Bytes {
         let mut header = match self.source {
             Source::List(End::Front) => vec![1],
@@ -88,8 +88,8 @@ impl Element {
         [&header[..], &self.value].concat().into()
     }
 
-    fn decode(claim: &Bytes) -> Option<Self> {
-        let mut reader = Reader::new(claim);
+    fn decode(delivery: &Bytes) -> Option<Self> {
+        let mut reader = Reader::new(delivery);
         let source = match reader.u8("source").ok()? {
             1 => Source::List(End::Front),
             2 => Source::List(End::Back),
@@ -97,7 +97,7 @@ impl Element {
             _ => return None,
         };
         let ttl_ms = Some(reader.varint("ttl").ok()?).filter(|ms| *ms > 0);
-        Some(Self { source, ttl_ms, value: claim.slice_ref(reader.rest()) })
+        Some(Self { source, ttl_ms, value: delivery.slice_ref(reader.rest()) })
     }
 
     /// Puts the element back, and returns whether it did. It does not if the key has been replaced by another type,
@@ -129,18 +129,19 @@ impl Element {
     }
 }
 
-fn subkey(claim: u64) -> Bytes {
-    Bytes::copy_from_slice(&claim.to_be_bytes())
+fn subkey(delivery: u64) -> Bytes {
+    Bytes::copy_from_slice(&delivery.to_be_bytes())
 }
 
-/// Stores one claim per element, with consecutive numbers that have never been used. The claims expire with their queue.
-pub(crate) fn store_claims(view: &mut View, key: &Bytes, first: u64, elements: &[Element]) {
-    let Ok(mut claims) = view.collection(key.clone(), Type::List) else { return };
-    claims.set_metadata(Pushes::default().encode());
-    for (claim, element) in (first..=u64::MAX).zip(elements) {
+/// Stores one delivery per element, with consecutive numbers that have never been used. The deliveries expire with their
+/// queue.
+pub(crate) fn store_unacked(view: &mut View, key: &Bytes, first: u64, elements: &[Element]) {
+    let Ok(mut unacked) = view.collection(key.clone(), Type::List) else { return };
+    unacked.set_metadata(Pushes::default().encode());
+    for (delivery, element) in (first..=u64::MAX).zip(elements) {
         // A time to live in the row would outlast a later `PERSIST`.
         let value = Element { ttl_ms: None, ..element.clone() }.encode();
-        claims.insert(Index::Order, Row { subkey: subkey(claim), value });
+        unacked.insert(Index::Order, Row { subkey: subkey(delivery), value });
     }
     view.expire(
         key,
@@ -151,25 +152,25 @@ pub(crate) fn store_claims(view: &mut View, key: &Bytes, first: u64, elements: &
 /// What to do about one popped element.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Task {
-    /// Puts back an element that has no claim. This is the only task that must not be repeated.
+    /// Puts back an element that is not stored as a delivery. This is the only task that must not be repeated.
     PutBack(Element),
-    /// Removes the claim with this number.
+    /// Removes the delivery with this number.
     Clear(u64),
-    /// Removes the claim with this number, and puts its element back.
+    /// Removes the delivery with this number, and puts its element back.
     Requeue(u64),
 }
 
-/// An internal step that does the tasks of one queue, and renews the claim lease for the rest. It replies with the
-/// number of elements that it put back, and the number of claims that remain.
+/// An internal step that does the tasks of one queue, and renews the delivery lease for the rest. It replies with the
+/// number of elements that it put back, and the number of deliveries that remain.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Settle {
     /// The stored key from which the elements were popped.
     pub queue: Bytes,
-    /// With redelivery, the key that holds their claims.
-    pub claim_key: Option<Bytes>,
+    /// With redelivery, the key that holds their deliveries.
+    pub unacked_key: Option<Bytes>,
     /// What to do with the queue's popped elements.
     pub tasks: Vec<Task>,
-    /// How many of the newest claims to requeue, because their gateway's claim lease has expired.
+    /// How many of the newest deliveries to requeue, because their gateway's delivery lease has expired.
     pub orphans: u64,
 }
 
@@ -178,43 +179,45 @@ static SETTLE: Definition = command("haystack.settle", 1, Access::ReadWrite, Pre
 impl Settle {
     /// The operation that performs the tasks in one commit.
     pub fn into_op(self, context: Context) -> Op {
-        let keys = [&self.queue].into_iter().chain(&self.claim_key).cloned().collect();
+        let keys = [&self.queue].into_iter().chain(&self.unacked_key).cloned().collect();
         Op::Family(Arc::new(Request::internal(&SETTLE, keys, context, self)))
     }
 
-    /// Removes the settled claims, and adds the elements to put back. Returns the number of remaining claims.
-    fn take_claims(&self, view: &mut View, elements: &mut Vec<Element>) -> Result<u64, Reply> {
-        let Some(key) = &self.claim_key else { return Ok(0) };
+    /// Removes the settled deliveries, and adds the elements to put back. Returns the number of remaining deliveries.
+    fn take_unacked(&self, view: &mut View, elements: &mut Vec<Element>) -> Result<u64, Reply> {
+        let Some(key) = &self.unacked_key else { return Ok(0) };
         let ttl_ms = view.get(key).and_then(|entry| entry.ttl_ms);
-        let decode =
-            |claim: &Bytes| Element::decode(claim).map(|it| Element { ttl_ms: ttl_ms.or(it.ttl_ms), ..it });
-        let mut claims = view.collection(key.clone(), Type::List)?;
-        let orphans = claims.range(Index::Order, claims.len().saturating_sub(self.orphans)..claims.len())?;
+        let decode = |delivery: &Bytes| {
+            Element::decode(delivery).map(|it| Element { ttl_ms: ttl_ms.or(it.ttl_ms), ..it })
+        };
+        let mut unacked = view.collection(key.clone(), Type::List)?;
+        let orphans =
+            unacked.range(Index::Order, unacked.len().saturating_sub(self.orphans)..unacked.len())?;
         for Row { subkey, value } in orphans.into_iter().rev() {
-            claims.remove(Index::Order, subkey);
+            unacked.remove(Index::Order, subkey);
             elements.extend(decode(&value));
         }
         for task in &self.tasks {
-            if let Task::Clear(claim) | Task::Requeue(claim) = *task
-                && let Some(value) = claims.take(Index::Order, subkey(claim))
+            if let Task::Clear(delivery) | Task::Requeue(delivery) = *task
+                && let Some(value) = unacked.take(Index::Order, subkey(delivery))
             {
                 elements.extend(decode(&value).filter(|_| matches!(task, Task::Requeue(_))));
             }
         }
-        if claims.exists() {
-            // Any write gives the key a new version, which renews the claim lease.
-            claims.set_metadata(Pushes::default().encode());
+        if unacked.exists() {
+            // Any write gives the key a new version, which renews the delivery lease.
+            unacked.set_metadata(Pushes::default().encode());
         }
-        Ok(claims.len())
+        Ok(unacked.len())
     }
 }
 
 impl Internal for Settle {
     fn run(&self, view: &mut View) -> Result<Reply, Reply> {
-        let unclaimed =
+        let unstored =
             |task: &Task| if let Task::PutBack(element) = task { Some(element.clone()) } else { None };
-        let mut elements = self.tasks.iter().filter_map(unclaimed).collect();
-        let remaining = self.take_claims(view, &mut elements)?;
+        let mut elements = self.tasks.iter().filter_map(unstored).collect();
+        let remaining = self.take_unacked(view, &mut elements)?;
         let returned =
             elements.into_iter().map(|element| i64::from(element.put_back(view, &self.queue))).sum();
         Ok(Reply::Array(vec![Reply::Integer(returned), Reply::count(remaining)]))
@@ -222,8 +225,8 @@ impl Internal for Settle {
 
     fn prefetch(&self, need: &mut Need) {
         for task in &self.tasks {
-            if let Task::Clear(claim) | Task::Requeue(claim) = *task {
-                need.select(Select::Row { index: Index::Order, subkey: subkey(claim) }, 0);
+            if let Task::Clear(delivery) | Task::Requeue(delivery) = *task {
+                need.select(Select::Row { index: Index::Order, subkey: subkey(delivery) }, 0);
             }
         }
     }
@@ -234,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_keep_their_stored_format() {
+    fn unacked_deliveries_keep_their_stored_format() {
         for (source, ttl_ms, bytes) in [
             (Source::List(End::Front), None, &b"\x01\x00job"[..]),
             (Source::List(End::Back), Some(9), b"\x02\x09job"),

@@ -12,16 +12,16 @@ fn hold(store: &Store, database: u8, pop: &str) -> Raw {
     worker
 }
 
-/// Whether each key with claims expires.
-fn claims(store: &Store) -> Vec<bool> {
-    let claims = store.stored_keys().into_iter().filter(|(key, _)| key.starts_with("{haystack.claims."));
-    claims.map(|(_, expires)| expires).collect()
+/// Whether each key with unacknowledged deliveries expires.
+fn unacked(store: &Store) -> Vec<bool> {
+    let unacked = store.stored_keys().into_iter().filter(|(key, _)| key.starts_with("{haystack.claims."));
+    unacked.map(|(_, expires)| expires).collect()
 }
 
 /// Disconnects a worker, and waits until nothing can return any more.
 fn settle(store: &Store, worker: Raw) {
     drop(worker);
-    store.until("the end of all claims", || claims(store).is_empty());
+    store.until("the end of all deliveries", || unacked(store).is_empty());
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn other_writes_leave_a_job_protected() {
 
     assert_eq!(ask(&mut admin, "SELECT 1;RPUSH q 1 2;EXPIRE q 1000"), ":1");
     let worker = hold(&store, 1, "BLPOP q 0");
-    store.until("an expiring claim", || claims(&store) == [true]);
+    store.until("an expiring delivery", || unacked(&store) == [true]);
     assert_eq!(ask(&mut admin, "PERSIST q;LPOP q;SELECT 0;FLUSHDB;SELECT 1"), "+OK");
     settle(&store, worker);
     assert_eq!(ask(&mut admin, "TTL q"), ":-1");
