@@ -15,6 +15,7 @@ use haystack_wire::layout::stream::Metadata;
 use haystack_wire::message::rows::{End, Type};
 use serde::{Deserialize, Serialize};
 
+use crate::buffer::{Need, WriteBuffer};
 use crate::context::{Context, timeout};
 use crate::families::stream::read::{self, ReadOptions};
 use crate::family::{Internal, Keys, Request};
@@ -22,7 +23,6 @@ use crate::locked::Locked;
 use crate::op::Op;
 use crate::protocol::Reply;
 use crate::unacked::{Element, Source, store_unacked};
-use crate::view::{Need, View};
 
 /// A longer timeout counts as none.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
@@ -129,13 +129,13 @@ impl Blocking {
     }
 
     /// The command without the keys that do not hold its type. The key at index `first` is the first that does.
-    fn without_other_types(&self, view: &View, first: usize) -> Arc<Request> {
+    fn without_other_types(&self, buffer: &WriteBuffer, first: usize) -> Arc<Request> {
         if self.kind != Type::Stream {
             return self.narrowed(first).request;
         }
         let mut words = self.request.words.clone();
         let names_and_ids = words.split_off(self.names.start).into_iter().zip(self.keys().iter().cycle());
-        words.extend(names_and_ids.filter(|(_, key)| self.matches(view, key)).map(|(word, _)| word));
+        words.extend(names_and_ids.filter(|(_, key)| self.matches(buffer, key)).map(|(word, _)| word));
         Arc::new(self.with_words(&words))
     }
 
@@ -150,8 +150,8 @@ impl Blocking {
         Self { request: Arc::new(self.with_words(&words)), names: first..first + 1, ..self.clone() }
     }
 
-    fn matches(&self, view: &View, key: &Bytes) -> bool {
-        view.get(key).is_some_and(|entry| entry.kind == Some(self.kind))
+    fn matches(&self, buffer: &WriteBuffer, key: &Bytes) -> bool {
+        buffer.get(key).is_some_and(|entry| entry.kind == Some(self.kind))
     }
 }
 
@@ -234,20 +234,21 @@ impl Attempt {
         Op::Family(Arc::new(Request::internal(definition, keys, context, self)))
     }
 
-    fn evaluate(&self, view: &mut View) -> Findings {
+    fn evaluate(&self, buffer: &mut WriteBuffer) -> Findings {
         let command = &self.command;
         let keys = self.command.keys();
-        let first = keys.iter().position(|key| command.matches(view, key));
-        let has_other_type = keys.iter().any(|key| view.get(key).is_some() && !command.matches(view, key));
-        let ttl_ms = first.and_then(|at| view.get(&keys[at])?.ttl_ms);
+        let first = keys.iter().position(|key| command.matches(buffer, key));
+        let has_other_type =
+            keys.iter().any(|key| buffer.get(key).is_some() && !command.matches(buffer, key));
+        let ttl_ms = first.and_then(|at| buffer.get(&keys[at])?.ttl_ms);
         let result = match first {
-            _ if command.group.is_some() => read::read_group(&command.request, view, !self.has_waited),
+            _ if command.group.is_some() => read::read_group(&command.request, buffer, !self.has_waited),
             Some(first) if self.reserved.contains(&first) && !has_other_type => return Findings::default(),
             Some(first) if self.has_waited && has_other_type => {
-                command.without_other_types(view, first).run(view)
+                command.without_other_types(buffer, first).run(buffer)
             }
             None if self.has_waited => Ok(Reply::NilArray),
-            _ => command.request.run(view),
+            _ => command.request.run(buffer),
         };
         let reply = result.unwrap_or_else(|error| error);
         let mut popped = None;
@@ -255,7 +256,7 @@ impl Attempt {
             let (_, elements) = popped.insert((first, Vec::new()));
             add_elements(items.get(1..).unwrap_or_default(), end, ttl_ms, elements);
             if let Some(key) = self.unacked_keys.get(first) {
-                store_unacked(view, key, self.first_delivery, elements);
+                store_unacked(buffer, key, self.first_delivery, elements);
             }
         }
         let is_empty = matches!(reply, Reply::Nil | Reply::NilArray);
@@ -264,14 +265,14 @@ impl Attempt {
 }
 
 impl Internal for Attempt {
-    fn run(&self, view: &mut View) -> Result<Reply, Reply> {
+    fn run(&self, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
         let Progress { is_cancelled, findings } = &mut *self.progress.write();
-        *findings = if *is_cancelled { Findings::default() } else { self.evaluate(view) };
+        *findings = if *is_cancelled { Findings::default() } else { self.evaluate(buffer) };
         for key in self.command.keys() {
             // No stored version is at position 0, so a query for it reports even a key that has been deleted since.
             let token =
-                view.get(key).and_then(|entry| entry.token.or(self.command.group.as_ref().map(|_| 0)));
-            let mut collection = view.collection(key.clone(), self.command.kind).ok();
+                buffer.get(key).and_then(|entry| entry.token.or(self.command.group.as_ref().map(|_| 0)));
+            let mut collection = buffer.collection(key.clone(), self.command.kind).ok();
             let len = match (&self.command.group, &mut collection) {
                 (None, collection) => collection.as_ref().map_or(0, |it| it.len()),
                 (Some(group), Some(stream)) => {

@@ -37,8 +37,8 @@ impl<'de> Deserialize<'de> for Request {
 mod tests {
 
     use super::*;
+    use crate::buffer::WriteBuffer;
     use crate::op::Op;
-    use crate::view::View;
 
     #[test]
     fn commands_survive_serialization_and_damaged_ones_cause_no_panic() {
@@ -53,7 +53,8 @@ mod tests {
             assert_eq!(format!("{:?}", postcard::from_bytes::<Op>(&bytes).unwrap()), format!("{op:?}"));
             for (at, byte) in (0..bytes.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
                 let damaged = [&bytes[..at], &[byte], &bytes[at + 1..]].concat();
-                let _ = postcard::from_bytes::<Op>(&damaged).map(|op| op.execute(&mut View::default()));
+                let _ =
+                    postcard::from_bytes::<Op>(&damaged).map(|op| op.execute(&mut WriteBuffer::default()));
             }
         }
     }

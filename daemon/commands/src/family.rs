@@ -7,19 +7,19 @@ use haystack_wire::layout::names;
 use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::{End, Index, Select};
 
+use crate::buffer::{Need, WriteBuffer, costs};
 use crate::context::{Context, integer};
 use crate::event_classes::Event;
 use crate::native::{Change, Native, Output};
 use crate::protocol::Reply;
 use crate::pubsub::TopicKind;
-use crate::view::{Need, View, costs};
 
 /// In the bulk lane, a request with more words counts their replies in advance, and does not prefetch their rows.
 const FEW_WORDS_MAX: usize = 4096;
 
-/// Checks the arguments, and runs the command on a view. It may be called several times, and must change nothing before
-/// it returns an error.
-pub(crate) type Run = fn(&Request, &mut View) -> Result<Reply, Reply>;
+/// Checks the arguments, and runs the command on a write buffer. It may be called several times, and must change
+/// nothing before it returns an error.
+pub(crate) type Run = fn(&Request, &mut WriteBuffer) -> Result<Reply, Reply>;
 
 /// Checks the arguments, and describes the command as a native transaction.
 type Parse = fn(&Arguments<'_>) -> Result<Native, Reply>;
@@ -27,7 +27,7 @@ type Parse = fn(&Arguments<'_>) -> Result<Native, Reply>;
 /// How a command is evaluated.
 #[derive(Clone, Copy, Debug)]
 pub enum Form {
-    /// By a function on a view.
+    /// By a function on a write buffer.
     Function(Run),
     /// As a native operation, which the replicas can evaluate.
     Native(Parse),
@@ -124,7 +124,7 @@ pub struct Definition {
     /// Whether a read of a single key may store its result there, if the caller may write.
     pub(crate) is_caching: bool,
     usage: Use,
-    /// The notification for each key that the function has changed and not [reported](View::report) itself.
+    /// The notification for each key that the function has changed and not [reported](WriteBuffer::report) itself.
     event: Option<Event>,
 }
 
@@ -232,7 +232,7 @@ impl Keys {
 /// A step of the gateway itself, which needs more input than a command's words. The rules of `Run` apply.
 pub trait Internal: std::any::Any + std::fmt::Debug + Send + Sync {
     /// Evaluates the step.
-    fn run(&self, view: &mut View) -> Result<Reply, Reply>;
+    fn run(&self, buffer: &mut WriteBuffer) -> Result<Reply, Reply>;
 
     /// Adds rows to those that the step's definition prefetches.
     fn prefetch(&self, _: &mut Need) {}
@@ -324,9 +324,9 @@ impl Request {
         integer(&self.words[at])
     }
 
-    pub(crate) fn run(&self, view: &mut View) -> Result<Reply, Reply> {
+    pub(crate) fn run(&self, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
         if let Some(step) = &self.internal {
-            return step.run(view);
+            return step.run(buffer);
         }
         let Definition { form: Form::Function(run), access, prefetch, event, .. } = self.definition else {
             unreachable!("only a function has a request")
@@ -337,12 +337,13 @@ impl Request {
         {
             self.words.iter().try_for_each(|word| self.context.check_value(word.len()))?;
         }
-        if self.words.len() > FEW_WORDS_MAX && view.limits.policy().reads_in_pages && !view.is_journaled() {
-            self.prepare_many(view)?;
+        if self.words.len() > FEW_WORDS_MAX && buffer.limits.policy().reads_in_pages && !buffer.is_journaled()
+        {
+            self.prepare_many(buffer)?;
         }
-        let reply = run(self, view)?;
+        let reply = run(self, buffer)?;
         if let Some(event) = *event {
-            self.keys.iter().for_each(|key| view.report(key, &[event]));
+            self.keys.iter().for_each(|key| buffer.report(key, &[event]));
         }
         Ok(reply)
     }
@@ -359,15 +360,15 @@ impl Request {
     }
 
     #[cold]
-    fn prepare_many(&self, view: &mut View) -> Result<(), Reply> {
+    fn prepare_many(&self, buffer: &mut WriteBuffer) -> Result<(), Reply> {
         if let Some(names) = self.many_names()
-            && let Some(kind) = view.get(&self.keys[0]).and_then(|entry| entry.kind)
+            && let Some(kind) = buffer.get(&self.keys[0]).and_then(|entry| entry.kind)
         {
-            view.collection(self.keys[0].clone(), kind)?.require_names(names)?;
+            buffer.collection(self.keys[0].clone(), kind)?.require_names(names)?;
         }
         // Such a command may have an element of its reply, or a source, for each word.
         let has_replies = self.definition.access != Access::Write;
-        view.allocate(if has_replies { self.words.len() * costs::REPLY_ELEMENT } else { 0 })
+        buffer.allocate(if has_replies { self.words.len() * costs::REPLY_ELEMENT } else { 0 })
     }
 
     /// The memory that the command's writes will take if all its elements are new.

@@ -1,7 +1,7 @@
 //! A command in the terms of a native transaction: a condition, a change to each key, and what to reply.
 //!
 //! The replicas can evaluate that transaction, so contention never makes it fail. A job or a script evaluates the same
-//! description on its view. Both ways yield what the keys held, from which [`Native::reply`] makes the reply.
+//! description on its write buffer. Both ways yield what the keys held, from which [`Native::reply`] makes the reply.
 
 use std::slice;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use haystack_wire::message::data::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::buffer::{Entry, WriteBuffer};
 use crate::event_classes::{Event, EventClasses, GENERIC, NEW, STRING};
 use crate::protocol::{NOT_AN_INTEGER, OK, Reply, WRONG_TYPE};
 use crate::pubsub::is_notified;
-use crate::view::{Entry, View};
 
 /// The time to live of a key without a deadline, for [`When::TtlBetween`].
 pub(crate) const FOREVER: i64 = i64::MAX;
@@ -132,22 +132,22 @@ impl Change {
         }
     }
 
-    fn apply(&self, view: &mut View, key: &Bytes) -> Result<(), Reply> {
+    fn apply(&self, buffer: &mut WriteBuffer, key: &Bytes) -> Result<(), Reply> {
         match self {
-            Self::Put(value, expiry) => view.put(key, value.clone(), *expiry)?,
-            Self::Expire(expiry) if view.get(key).is_some() => view.expire(key, *expiry),
+            Self::Put(value, expiry) => buffer.put(key, value.clone(), *expiry)?,
+            Self::Expire(expiry) if buffer.get(key).is_some() => buffer.expire(key, *expiry),
             Self::Increment(by) => {
-                let new = sum(view.string(key)?, *by)?;
-                view.put(
+                let new = sum(buffer.string(key)?, *by)?;
+                buffer.put(
                     key,
                     Bytes::copy_from_slice(itoa::Buffer::new().format(new).as_bytes()),
                     Expiry::Keep,
                 )?;
             }
-            Self::Delete => drop(view.delete(key)),
+            Self::Delete => drop(buffer.delete(key)),
             Self::None | Self::Expire(_) => {}
         }
-        view.report(key, self.events());
+        buffer.report(key, self.events());
         Ok(())
     }
 }
@@ -349,22 +349,22 @@ impl Native {
         })
     }
 
-    pub(crate) fn execute(&self, view: &mut View) -> Result<Reply, Reply> {
-        let entry = view.get(&self.key);
+    pub(crate) fn execute(&self, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+        let entry = buffer.get(&self.key);
         if self.has_wrong_type(entry) {
             return Err(WRONG_TYPE);
         }
-        view.lacks_token |=
+        buffer.lacks_token |=
             matches!(self.output, Output::Token(_)) && entry.is_some_and(|it| it.token.is_none());
         let mut holds = true;
         let mut applied = Ok(());
         if let Some(condition) = &self.condition {
-            self.for_each_change(|key, _| holds &= condition.holds(view.get(key)));
+            self.for_each_change(|key, _| holds &= condition.holds(buffer.get(key)));
         }
         let reply = self.reply(holds, |key, change| {
-            let before = view.get(key).cloned();
+            let before = buffer.get(key).cloned();
             if holds && applied.is_ok() {
-                applied = change.apply(view, key);
+                applied = change.apply(buffer, key);
             }
             before
         });

@@ -9,19 +9,19 @@ use haystack_wire::database::Database;
 use haystack_wire::message::data::{OpResult, Transaction};
 use serde::{Deserialize, Serialize};
 
+use crate::buffer::{Listing, WriteBuffer};
 use crate::context::{Context, check_flush_mode};
 use crate::family::{Access, Arguments, Definition, Form, Prefetch, Request};
 use crate::native::{Native, Plan};
 use crate::protocol::{Limit, Reply};
 use crate::pubsub::{Message, Topic};
-use crate::view::{Listing, View};
 
 /// A parsed command on data.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Op {
     /// A command that the replicas can evaluate.
     Native(Native),
-    /// A function on a view. It checks its arguments when it runs.
+    /// A function on a write buffer. It checks its arguments when it runs.
     Family(Arc<Request>),
     /// `PUBLISH` or `SPUBLISH`. If it runs as a native transaction, the executor fills in `receivers`.
     Publish {
@@ -149,21 +149,21 @@ impl Op {
         }
     }
 
-    /// Runs the command on a view that has all its keys.
-    pub fn execute(&self, view: &mut View) -> Reply {
-        view.outbox.changed = view.outbox.classes.covers_commands().then(BTreeMap::new);
+    /// Runs the command on a buffer that has all its keys.
+    pub fn execute(&self, buffer: &mut WriteBuffer) -> Reply {
+        buffer.outbox.changed = buffer.outbox.classes.covers_commands().then(BTreeMap::new);
         let result = match self {
-            Self::Native(native) => native.execute(view),
-            Self::Family(request) => request.run(view),
-            Self::Publish { database, message, .. } => view.publish(*database, message).map(Reply::count),
-            Self::List(listing) => view.list(listing),
-            Self::Flush(listings) => view.flush(listings),
+            Self::Native(native) => native.execute(buffer),
+            Self::Family(request) => request.run(buffer),
+            Self::Publish { database, message, .. } => buffer.publish(*database, message).map(Reply::count),
+            Self::List(listing) => buffer.list(listing),
+            Self::Flush(listings) => buffer.flush(listings),
         };
-        if view.uses.is_recording() && self.is_use() {
-            self.for_each_key(|key, _| view.note_use(key));
+        if buffer.uses.is_recording() && self.is_use() {
+            self.for_each_key(|key, _| buffer.note_use(key));
         }
-        view.outbox.changed = None;
-        view.end_command();
+        buffer.outbox.changed = None;
+        buffer.end_command();
         result.unwrap_or_else(|error| error)
     }
 

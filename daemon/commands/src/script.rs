@@ -20,6 +20,8 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::access::check_key;
+pub use crate::buffer::Supply;
+use crate::buffer::{Effects, Listing, WriteBuffer};
 use crate::context::Context;
 use crate::copies::Copies;
 use crate::limits::{Limits, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX};
@@ -28,8 +30,6 @@ use crate::protocol::{Limit, LimitError, OK, Protocol, Reply, lowercase, size_of
 use crate::pubsub::{Publication, Topic, TopicKind};
 use crate::stateless;
 use crate::table::{Alone, Command, Kind, Local, PubSub, unsupported};
-pub use crate::view::Supply;
-use crate::view::{Effects, Listing, View};
 pub use allowance::Allowance;
 pub use demands::{Demand, Quota, Supplier};
 pub use guesses::Guessing;
@@ -120,17 +120,18 @@ impl Call {
         if self.only_loads { self.keys.contains(key) } else { self.scope.check_key(database, name).is_ok() }
     }
 
-    /// Whether the caller's rights allow these effects on a view. The interpreter checks this too, but is not trusted.
-    pub fn permits(&self, effects: &Effects, view: &View) -> bool {
+    /// Whether the caller's rights allow these effects on a write buffer. The interpreter checks this too, but is not
+    /// trusted.
+    pub fn permits(&self, effects: &Effects, buffer: &WriteBuffer) -> bool {
         let may_publish = |(_, publication): &(Database, Publication)| match publication {
             Publication::Message(message) => {
                 message.channel.kind != TopicKind::Pattern
                     && self.scope.check_channel(&message.channel).is_ok()
             }
-            Publication::Event { key, classes, .. } => self.may_use(key) && *classes == view.outbox.classes,
+            Publication::Event { key, classes, .. } => self.may_use(key) && *classes == buffer.outbox.classes,
         };
-        // The missed rows of a renamed collection are read under its old key, which the view has.
-        effects.missed().keys().all(|key| view.has(key) || self.may_use(key))
+        // The missed rows of a renamed collection are read under its old key, which the buffer has.
+        effects.missed().keys().all(|key| buffer.has(key) || self.may_use(key))
             && effects.missed_listings().all(|it| self.scope.may_read && it.prefixes == self.scope.user.1)
             && effects.publications.iter().all(|it| self.scope.writes() && may_publish(it))
             && effects
@@ -154,8 +155,8 @@ impl Call {
         if self.scope.limits().policy().runs_long_scripts {
             return 0;
         }
-        let bytes = self.scope.view.read_bytes()
-            + self.scope.view.written_bytes()
+        let bytes = self.scope.buffer.read_bytes()
+            + self.scope.buffer.written_bytes()
             + self.arguments.iter().map(Bytes::len).sum::<usize>();
         (bytes / SCRIPT_STEP_INPUT_BYTES).min(SCRIPT_STEPS_MAX)
     }
@@ -165,7 +166,7 @@ impl Call {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Scope {
     #[serde(skip)]
-    view: View,
+    buffer: WriteBuffer,
     /// The context of the script's commands.
     pub context: Context,
     /// The seed of the script's random numbers. It stays the same when the script runs again with more data.
@@ -203,11 +204,11 @@ pub struct Outcome {
     pub effects: Effects,
     /// See [`Scope::reads`].
     pub reads: BTreeSet<Bytes>,
-    /// See [`View::uses`].
+    /// See [`WriteBuffer::uses`].
     pub uses: BTreeSet<Bytes>,
-    /// The view, which stays in the interpreter for the next script of the sequence.
+    /// The buffer, which stays in the interpreter for the next script of the sequence.
     #[serde(skip)]
-    view: View,
+    buffer: WriteBuffer,
 }
 
 /// For the first scripts of a [`Batch`], in order: the outcome, or the reason why the script was aborted.
@@ -224,7 +225,7 @@ pub struct Batch {
     sources: BTreeMap<Hash, Bytes>,
     /// Independent sequences of calls, each with the initial state of its keys. A call sees the writes of the earlier
     /// calls in its sequence.
-    sequences: Vec<(View, Vec<Call>)>,
+    sequences: Vec<(WriteBuffer, Vec<Call>)>,
     /// What `WAIT` and `WAITAOF` report.
     pub copies: Copies,
     bytes: usize,
@@ -252,32 +253,32 @@ impl Batch {
     /// the `undeclared` ones.
     pub fn add<'a>(
         &mut self,
-        view: &View,
+        buffer: &WriteBuffer,
         mut undeclared: impl Iterator<Item = &'a Bytes>,
         mut calls: impl Iterator<Item = Call>,
     ) -> usize {
-        let mut part = View::journaled(view.limits);
+        let mut part = WriteBuffer::journaled(buffer.limits);
         let mut added = Vec::new();
-        part.outbox = view.outbox.emptied();
-        part.uses = view.uses.emptied();
-        if view.limits.policy().runs_long_scripts {
-            // These are most of the keys, and a view takes keys fastest in ascending order.
-            undeclared.by_ref().for_each(|key| _ = part.borrow_key(view, key));
+        part.outbox = buffer.outbox.emptied();
+        part.uses = buffer.uses.emptied();
+        if buffer.limits.policy().runs_long_scripts {
+            // These are most of the keys, and a buffer takes keys fastest in ascending order.
+            undeclared.by_ref().for_each(|key| _ = part.borrow_key(buffer, key));
         }
-        while self.bytes < batch_bytes(&view.limits)
+        while self.bytes < batch_bytes(&buffer.limits)
             && let Some(call) = calls.next()
         {
             self.sources.entry(call.hash).or_insert_with(|| {
                 self.bytes += call.source.len();
                 call.source.clone()
             });
-            self.bytes += call.keys.iter().map(|key| part.borrow_key(view, key)).sum::<usize>();
+            self.bytes += call.keys.iter().map(|key| part.borrow_key(buffer, key)).sum::<usize>();
             self.bytes += size_of::<Call>() + size_of_words(&call.keys) + size_of_words(&call.arguments);
             added.push(call);
         }
-        self.bytes += undeclared.map(|key| part.borrow_key(view, key)).sum::<usize>();
-        self.bytes += part.borrow_listings(view);
-        if view.limits.policy().runs_long_scripts {
+        self.bytes += undeclared.map(|key| part.borrow_key(buffer, key)).sum::<usize>();
+        self.bytes += part.borrow_listings(buffer);
+        if buffer.limits.policy().runs_long_scripts {
             // The scripts of other jobs must not wait for these.
             self.bytes = self.bytes.max(BATCH_BYTES_MAX);
         }
@@ -291,23 +292,23 @@ impl Batch {
     pub fn run(self, mut run: impl FnMut(Call) -> Option<Result<Outcome, LimitError>>) -> Outcomes {
         let mut outcomes = Vec::new();
         let mut bytes = 0;
-        for (mut view, calls) in self.sequences {
-            let bytes_max = batch_bytes(&view.limits);
+        for (mut buffer, calls) in self.sequences {
+            let bytes_max = batch_bytes(&buffer.limits);
             for mut call in calls {
                 call.source = self.sources.get(&call.hash).cloned().unwrap_or_default();
-                view.seed = call.scope.seed;
-                if view.limits.policy().runs_long_scripts {
-                    call.scope.guesser.allow_for(view.read_bytes() + size_of_words(&call.arguments));
+                buffer.seed = call.scope.seed;
+                if buffer.limits.policy().runs_long_scripts {
+                    call.scope.guesser.allow_for(buffer.read_bytes() + size_of_words(&call.arguments));
                 }
-                call.scope.view = view;
+                call.scope.buffer = buffer;
                 call.scope.copies = self.copies;
                 match (bytes < bytes_max).then_some(call).and_then(&mut run) {
                     Some(Ok(mut outcome)) => {
                         bytes += outcome.reply.as_ref().map_or(0, Bytes::len) + outcome.effects.bytes();
-                        view = std::mem::take(&mut outcome.view);
+                        buffer = std::mem::take(&mut outcome.buffer);
                         outcomes.push(Ok(outcome));
                     }
-                    // An aborted script's writes cannot be undone here, so the gateway sends the view again.
+                    // An aborted script's writes cannot be undone here, so the gateway sends the buffer again.
                     ended => {
                         outcomes.extend(ended);
                         return outcomes;
@@ -323,7 +324,7 @@ impl Scope {
     /// A scope without data, for a user with these rights on these key prefixes.
     pub fn new(context: Context, user: &str, prefixes: &[Bytes], rights: Rights) -> Self {
         Self {
-            view: View::default(),
+            buffer: WriteBuffer::default(),
             context,
             seed: 0,
             guessing: Guessing::default(),
@@ -350,12 +351,12 @@ impl Scope {
 
     /// The limits of the script's lane.
     pub const fn limits(&self) -> &Limits {
-        &self.view.limits
+        &self.buffer.limits
     }
 
     /// Whether the script must stop, because a command was refused or needs more data. Its reply will be discarded.
     pub const fn is_interrupted(&self) -> bool {
-        self.view.misses.has_interrupted || self.refusal.is_some()
+        self.buffer.misses.has_interrupted || self.refusal.is_some()
     }
 
     /// Whether the script may call commands that write.
@@ -443,34 +444,34 @@ impl Scope {
         for name in names {
             let channel = Topic::new(kind, name);
             self.check_channel(&channel)?;
-            pairs.extend([Reply::Bulk(name.clone()), Reply::count(self.view.outbox.subscribers(channel)?)]);
+            pairs.extend([Reply::Bulk(name.clone()), Reply::count(self.buffer.outbox.subscribers(channel)?)]);
         }
         Ok(Reply::Array(pairs))
     }
 
     fn execute(&mut self, op: &Op, words: &[Bytes], supplier: &Supplier) -> Reply {
-        let misses_before = self.view.misses.count;
-        let reply = self.quota.execute(op, &mut self.view, supplier);
+        let misses_before = self.buffer.misses.count;
+        let reply = self.quota.execute(op, &mut self.buffer, supplier);
         if let Some(reads) = self.reads.as_mut().filter(|_| op.is_read_only()) {
-            // The view's limits then bound these keys too. A missed key voids this run anyway.
-            op.for_each_key(|key, _| reads.extend(self.view.has(key).then(|| key.clone())));
+            // The buffer's limits then bound these keys too. A missed key voids this run anyway.
+            op.for_each_key(|key, _| reads.extend(self.buffer.has(key).then(|| key.clone())));
         }
-        if self.view.misses.is_empty() {
+        if self.buffer.misses.is_empty() {
             self.guesser.observe(self.guessing, words, &reply);
         }
-        if self.view.misses.count == misses_before {
+        if self.buffer.misses.count == misses_before {
             return reply;
         }
         // The misses lie outside Lua's memory, and need their own bound.
-        if self.view.misses.bytes() > self.view.limits.script_bytes {
-            return self.view.interrupt();
+        if self.buffer.misses.bytes() > self.buffer.limits.script_bytes {
+            return self.buffer.interrupt();
         }
         match self.guesser.guess(self.guessing, words) {
-            Guess::Stop => self.view.interrupt(),
+            Guess::Stop => self.buffer.interrupt(),
             Guess::Keep => reply,
             Guess::Replace(reply) => {
                 // The script continues, and `finish` marks its result as void.
-                self.view.misses.has_interrupted = false;
+                self.buffer.misses.has_interrupted = false;
                 reply
             }
         }
@@ -481,8 +482,8 @@ impl Scope {
     pub fn load(&mut self, hash: Hash, source: Bytes) -> Reply {
         let key = hash.key();
         if self.writes()
-            && self.view.get(&key).is_none_or(|stored| stored.value != source)
-            && let Err(error) = self.view.put(&key, source, Expiry::Never)
+            && self.buffer.get(&key).is_none_or(|stored| stored.value != source)
+            && let Err(error) = self.buffer.put(&key, source, Expiry::Never)
         {
             return error;
         }
@@ -491,16 +492,16 @@ impl Scope {
 
     /// Ends the script with this reply.
     pub fn finish(mut self, reply: &Reply, protocol: Protocol) -> Outcome {
-        self.view.misses.has_interrupted |= self.guesser.has_imitated();
+        self.buffer.misses.has_interrupted |= self.guesser.has_imitated();
         let mut encoded = Vec::with_capacity(reply.size());
         reply.encode(protocol, &mut encoded);
         let reply = self.refusal.map_or(Ok(encoded.into()), Err);
         Outcome {
             reply,
-            effects: self.view.take_effects(),
+            effects: self.buffer.take_effects(),
             reads: self.reads.unwrap_or_default(),
-            uses: std::mem::take(&mut self.view.uses.keys),
-            view: self.view,
+            uses: std::mem::take(&mut self.buffer.uses.keys),
+            buffer: self.buffer,
         }
     }
 }
@@ -545,7 +546,7 @@ mod tests {
     fn script_sees_only_the_writes_of_its_own_sequence() {
         let mut batch = Batch::default();
         for len in [2, 1] {
-            batch.add(&View::default(), std::iter::empty(), std::iter::repeat_n(call(0), len));
+            batch.add(&WriteBuffer::default(), std::iter::empty(), std::iter::repeat_n(call(0), len));
         }
         let outcomes = batch.run(|Call { mut scope, protocol, .. }| {
             let reply = scope.call(&["incr".into(), "k".into()]);

@@ -40,11 +40,11 @@ use haystack_wire::message::data::Expiry;
 use haystack_wire::message::rows::{End, Index, Row, Select, Type};
 use serde::{Deserialize, Serialize};
 
+use crate::buffer::{Need, WriteBuffer};
 use crate::context::Context;
 use crate::family::{Access, Definition, Internal, Prefetch, Request, command};
 use crate::op::Op;
 use crate::protocol::{OK, Reply};
-use crate::view::{Need, View};
 
 /// The queue whose deliveries a key holds.
 pub fn queue_of(unacked_key: &Bytes) -> Option<Bytes> {
@@ -102,17 +102,17 @@ impl Element {
 
     /// Puts the element back, and returns whether it did. It does not if the key has been replaced by another type,
     /// which would have deleted the element too, or if the member has been added again.
-    fn put_back(self, view: &mut View, key: &Bytes) -> bool {
-        let is_new = view.get(key).is_none();
+    fn put_back(self, buffer: &mut WriteBuffer, key: &Bytes) -> bool {
+        let is_new = buffer.get(key).is_none();
         match self.source {
             Source::List(end) => {
-                let Ok(mut list) = view.collection(key.clone(), Type::List) else { return false };
+                let Ok(mut list) = buffer.collection(key.clone(), Type::List) else { return false };
                 let mut pushes = Pushes::decode(list.metadata());
                 list.push(end, Row { subkey: pushes.next(end), value: self.value });
                 list.set_metadata(pushes.encode());
             }
             Source::SortedSet(score) => {
-                let Ok(mut set) = view.collection(key.clone(), Type::SortedSet) else { return false };
+                let Ok(mut set) = buffer.collection(key.clone(), Type::SortedSet) else { return false };
                 let subkey = names::subkey(&self.value);
                 let scored = Scored { member: self.value, score };
                 if set.get(Index::Names, &subkey).is_some() {
@@ -123,7 +123,7 @@ impl Element {
             }
         }
         if let Some(ms) = self.ttl_ms.filter(|_| is_new) {
-            view.expire(key, Expiry::After(ms));
+            buffer.expire(key, Expiry::After(ms));
         }
         true
     }
@@ -135,15 +135,15 @@ fn subkey(delivery: u64) -> Bytes {
 
 /// Stores one delivery per element, with consecutive numbers that have never been used. The deliveries expire with their
 /// queue.
-pub(crate) fn store_unacked(view: &mut View, key: &Bytes, first: u64, elements: &[Element]) {
-    let Ok(mut unacked) = view.collection(key.clone(), Type::List) else { return };
+pub(crate) fn store_unacked(buffer: &mut WriteBuffer, key: &Bytes, first: u64, elements: &[Element]) {
+    let Ok(mut unacked) = buffer.collection(key.clone(), Type::List) else { return };
     unacked.set_metadata(Pushes::default().encode());
     for (delivery, element) in (first..=u64::MAX).zip(elements) {
         // A time to live in the row would outlast a later `PERSIST`.
         let value = Element { ttl_ms: None, ..element.clone() }.encode();
         unacked.insert(Index::Order, Row { subkey: subkey(delivery), value });
     }
-    view.expire(
+    buffer.expire(
         key,
         elements.first().and_then(|element| element.ttl_ms).map_or(Expiry::Never, Expiry::After),
     );
@@ -184,13 +184,13 @@ impl Settle {
     }
 
     /// Removes the settled deliveries, and adds the elements to put back. Returns the number of remaining deliveries.
-    fn take_unacked(&self, view: &mut View, elements: &mut Vec<Element>) -> Result<u64, Reply> {
+    fn take_unacked(&self, buffer: &mut WriteBuffer, elements: &mut Vec<Element>) -> Result<u64, Reply> {
         let Some(key) = &self.unacked_key else { return Ok(0) };
-        let ttl_ms = view.get(key).and_then(|entry| entry.ttl_ms);
+        let ttl_ms = buffer.get(key).and_then(|entry| entry.ttl_ms);
         let decode = |delivery: &Bytes| {
             Element::decode(delivery).map(|it| Element { ttl_ms: ttl_ms.or(it.ttl_ms), ..it })
         };
-        let mut unacked = view.collection(key.clone(), Type::List)?;
+        let mut unacked = buffer.collection(key.clone(), Type::List)?;
         let orphans =
             unacked.range(Index::Order, unacked.len().saturating_sub(self.orphans)..unacked.len())?;
         for Row { subkey, value } in orphans.into_iter().rev() {
@@ -213,13 +213,13 @@ impl Settle {
 }
 
 impl Internal for Settle {
-    fn run(&self, view: &mut View) -> Result<Reply, Reply> {
+    fn run(&self, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
         let unstored =
             |task: &Task| if let Task::PutBack(element) = task { Some(element.clone()) } else { None };
         let mut elements = self.tasks.iter().filter_map(unstored).collect();
-        let remaining = self.take_unacked(view, &mut elements)?;
+        let remaining = self.take_unacked(buffer, &mut elements)?;
         let returned =
-            elements.into_iter().map(|element| i64::from(element.put_back(view, &self.queue))).sum();
+            elements.into_iter().map(|element| i64::from(element.put_back(buffer, &self.queue))).sum();
         Ok(Reply::Array(vec![Reply::Integer(returned), Reply::count(remaining)]))
     }
 

@@ -27,7 +27,7 @@
 //! | Gateway | The state machine that turns Redis commands into requests of the native client. Each Redis thread has one |
 //! | Job | The optimistic execution of a batch of units: read, evaluate, then commit or validate |
 //! | Lane | Where a unit runs: in the *ordinary lane* of the gateways with connections, or in the *bulk lane*, a further gateway for large units |
-//! | Partial view | A job's private copy of some keys and rows, on which it evaluates commands. `View` in `daemon/commands` |
+//! | Write buffer | A job's private copy of some keys and rows, on which it evaluates commands (`daemon/commands`) |
 //! | Queue job | An application's task in a queue. The guides say *job* |
 //! | Unit | Commands of one connection that take effect together: one command, a transaction, a script or a part of a pipeline |
 

@@ -9,8 +9,8 @@ use haystack_wire::message::rows::{End, Index, Row, Type};
 
 use super::arguments;
 use super::ranks::Walk;
+use crate::buffer::{Collection, WriteBuffer, costs};
 use crate::protocol::{Reply, SYNTAX};
-use crate::view::{Collection, View, costs};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operation {
@@ -40,18 +40,18 @@ pub(super) struct Source {
 }
 
 /// Checks the types of the inputs. A set is allowed in place of a sorted set.
-pub(super) fn sources(view: &mut View, keys: &[Bytes], kind: Type) -> Result<Vec<Source>, Reply> {
+pub(super) fn sources(buffer: &mut WriteBuffer, keys: &[Bytes], kind: Type) -> Result<Vec<Source>, Reply> {
     let source = |key: &Bytes| {
-        let is_set = view.get(key).is_some_and(|entry| entry.kind == Some(Type::Set));
+        let is_set = buffer.get(key).is_some_and(|entry| entry.kind == Some(Type::Set));
         let kind = if is_set { Type::Set } else { kind };
-        Ok(Source { key: key.clone(), kind, len: view.collection(key.clone(), kind)?.len(), weight: 1.0 })
+        Ok(Source { key: key.clone(), kind, len: buffer.collection(key.clone(), kind)?.len(), weight: 1.0 })
     };
     keys.iter().map(source).collect()
 }
 
 impl Source {
-    fn open<'a>(&self, view: &'a mut View) -> Result<Collection<'a>, Reply> {
-        view.collection(self.key.clone(), self.kind)
+    fn open<'a>(&self, buffer: &'a mut WriteBuffer) -> Result<Collection<'a>, Reply> {
+        buffer.collection(self.key.clone(), self.kind)
     }
 
     /// The member in a row of the main index, with its weighted score.
@@ -63,17 +63,17 @@ impl Source {
         Scored { member, score: zero_if_nan(score * self.weight) }
     }
 
-    fn members(&self, view: &mut View) -> Result<Vec<Scored>, Reply> {
-        let rows = self.open(view)?.all()?;
-        view.allocate(rows.len() * costs::COMPARED_ELEMENT)?;
+    fn members(&self, buffer: &mut WriteBuffer) -> Result<Vec<Scored>, Reply> {
+        let rows = self.open(buffer)?.all()?;
+        buffer.allocate(rows.len() * costs::COMPARED_ELEMENT)?;
         Ok(rows.iter().map(|row| self.decode(row)).collect())
     }
 
     /// The weighted scores of the members with these subkeys.
-    fn probe(&self, view: &mut View, subkeys: &[Bytes]) -> Result<Vec<Option<f64>>, Reply> {
-        view.spend(subkeys.len() as u64, 0)?;
-        view.allocate(subkeys.len() * size_of::<Option<f64>>())?;
-        let mut source = self.open(view)?;
+    fn probe(&self, buffer: &mut WriteBuffer, subkeys: &[Bytes]) -> Result<Vec<Option<f64>>, Reply> {
+        buffer.spend(subkeys.len() as u64, 0)?;
+        buffer.allocate(subkeys.len() * size_of::<Option<f64>>())?;
+        let mut source = self.open(buffer)?;
         // One range is cheaper to fetch than most of its rows separately.
         let bytes = source.limits().result_bytes as u64 / 8 * 3;
         if self.len <= source.elements_in(bytes).min(source.limits().read_rows).min(2 * subkeys.len() as u64)
@@ -98,25 +98,29 @@ impl Operation {
     /// The resulting members, in no particular order. There must be at least one source.
     pub(super) fn apply(
         self,
-        view: &mut View,
+        buffer: &mut WriteBuffer,
         sources: Vec<Source>,
         aggregate: Aggregate,
     ) -> Result<Vec<Scored>, Reply> {
         match self {
-            Self::Union => union(view, sources, aggregate),
-            Self::Intersection => intersection(view, sources, aggregate, usize::MAX),
-            Self::Difference => difference(view, sources),
+            Self::Union => union(buffer, sources, aggregate),
+            Self::Intersection => intersection(buffer, sources, aggregate, usize::MAX),
+            Self::Difference => difference(buffer, sources),
         }
     }
 }
 
-fn union(view: &mut View, mut sources: Vec<Source>, aggregate: Aggregate) -> Result<Vec<Scored>, Reply> {
-    view.check_read(sources.iter().map(|source| source.len).sum())?;
+fn union(
+    buffer: &mut WriteBuffer,
+    mut sources: Vec<Source>,
+    aggregate: Aggregate,
+) -> Result<Vec<Scored>, Reply> {
+    buffer.check_read(sources.iter().map(|source| source.len).sum())?;
     // Redis adds the scores in this order, which affects their rounding.
     sources.sort_by_key(|source| source.len);
     let mut totals = BTreeMap::new();
     read_each(&sources, |source| {
-        for Scored { member, score } in source.members(view)? {
+        for Scored { member, score } in source.members(buffer)? {
             totals.entry(member).and_modify(|total| *total = aggregate(*total, score)).or_insert(score);
         }
         Ok(())
@@ -126,22 +130,22 @@ fn union(view: &mut View, mut sources: Vec<Source>, aggregate: Aggregate) -> Res
 
 /// Looks up the members of the smallest source in the others, until `limit` are found.
 fn intersection(
-    view: &mut View,
+    buffer: &mut WriteBuffer,
     mut sources: Vec<Source>,
     aggregate: Aggregate,
     limit: usize,
 ) -> Result<Vec<Scored>, Reply> {
     sources.sort_by_key(|source| source.len);
     let smallest = sources.remove(0);
-    let mut walk = Walk::new(&smallest.open(view)?, End::Front, u64::MAX, limit as u64 >= smallest.len)?;
+    let mut walk = Walk::new(&smallest.open(buffer)?, End::Front, u64::MAX, limit as u64 >= smallest.len)?;
     let mut found = Vec::new();
     while found.len() < limit
-        && let Some(window) = walk.next(&mut smallest.open(view)?)?
+        && let Some(window) = walk.next(&mut smallest.open(buffer)?)?
     {
-        view.allocate(window.len() * costs::COMPARED_ELEMENT)?;
+        buffer.allocate(window.len() * costs::COMPARED_ELEMENT)?;
         let candidates: Vec<Scored> = window.iter().map(|(_, row)| smallest.decode(row)).collect();
         let subkeys = subkeys(&candidates);
-        let probes = read_each(&sources, |source| source.probe(view, &subkeys))?;
+        let probes = read_each(&sources, |source| source.probe(buffer, &subkeys))?;
         for (at, Scored { member, score }) in candidates.into_iter().enumerate() {
             let total = probes.iter().try_fold(score, |total, scores| Some(aggregate(total, scores[at]?)));
             found.extend(total.map(|score| Scored { member, score }));
@@ -152,20 +156,20 @@ fn intersection(
 }
 
 /// Reads the sources that are smaller than the first, and probes the larger ones.
-fn difference(view: &mut View, mut sources: Vec<Source>) -> Result<Vec<Scored>, Reply> {
+fn difference(buffer: &mut WriteBuffer, mut sources: Vec<Source>) -> Result<Vec<Scored>, Reply> {
     let first = sources.remove(0);
-    let members = first.members(view)?;
-    view.allocate(members.len() * costs::COMPARED_ELEMENT)?;
+    let members = first.members(buffer)?;
+    buffer.allocate(members.len() * costs::COMPARED_ELEMENT)?;
     let subkeys = subkeys(&members);
     let mut remaining: BTreeMap<&Bytes, Scored> = subkeys.iter().zip(members).collect();
     read_each(&sources, |source| {
         if source.len <= first.len {
-            for row in source.open(view)?.range(Index::Names, 0..source.len)? {
+            for row in source.open(buffer)?.range(Index::Names, 0..source.len)? {
                 remaining.remove(&row.subkey);
             }
         } else {
             for (subkey, _) in
-                subkeys.iter().zip(source.probe(view, &subkeys)?).filter(|(_, score)| score.is_some())
+                subkeys.iter().zip(source.probe(buffer, &subkeys)?).filter(|(_, score)| score.is_some())
             {
                 remaining.remove(subkey);
             }
@@ -187,9 +191,9 @@ pub(super) fn parse_limit(options: &[Bytes]) -> Result<usize, Reply> {
 }
 
 pub(super) fn count_intersection(
-    view: &mut View,
+    buffer: &mut WriteBuffer,
     sources: Vec<Source>,
     limit: usize,
 ) -> Result<Reply, Reply> {
-    intersection(view, sources, sum, limit).map(|found| Reply::count(found.len()))
+    intersection(buffer, sources, sum, limit).map(|found| Reply::count(found.len()))
 }

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use haystack_wire::message::data::{Expiry, parse_number};
 use haystack_wire::message::rows::End;
 
+use crate::buffer::{Need, WriteBuffer};
 use crate::context::integer;
 use crate::event_classes::STRING;
 use crate::family::Access::{Read, ReadWrite};
 use crate::family::Prefetch::{Parts, Value};
 use crate::family::{Definition, Keys, Request, command};
 use crate::protocol::{Reply, SYNTAX, lowercase};
-use crate::view::{Need, View};
 use field::{Field, Overflow};
 
 pub(super) static COMMANDS: &[Definition] = &[
@@ -58,19 +58,24 @@ fn select_range(words: &[Bytes], need: &mut Need) {
 }
 
 /// Pads the request's string with zeros, so that it has at least `len` bytes.
-fn grow(request: &Request, view: &mut View, len: usize) -> Result<(), Reply> {
-    if view.string_len(&request.keys[0])?.unwrap_or(0) < len {
+fn grow(request: &Request, buffer: &mut WriteBuffer, len: usize) -> Result<(), Reply> {
+    if buffer.string_len(&request.keys[0])?.unwrap_or(0) < len {
         request.context.check_value(len)?;
-        view.patch(&request.keys[0], len, Bytes::new())?;
+        buffer.patch(&request.keys[0], len, Bytes::new())?;
     }
     Ok(())
 }
 
 /// Runs one subcommand of `BITFIELD`. As in Redis, setting a field to its current value is not a write.
-fn update(view: &mut View, key: &Bytes, field: Field, change: Option<Change>) -> Result<Reply, Reply> {
-    view.string_len(key)?;
+fn update(
+    buffer: &mut WriteBuffer,
+    key: &Bytes,
+    field: Field,
+    change: Option<Change>,
+) -> Result<Reply, Reply> {
+    buffer.string_len(key)?;
     // A script that tests a Bloom filter may stop at its first zero. Guessing ones lets it go on to all its bits.
-    let window = Field::window(&view.substring(key, field.bytes(), u8::MAX)?);
+    let window = Field::window(&buffer.substring(key, field.bytes(), u8::MAX)?);
     let old = field.get(window);
     let new = match change {
         None => Some(old),
@@ -79,22 +84,22 @@ fn update(view: &mut View, key: &Bytes, field: Field, change: Option<Change>) ->
     };
     let Some(new) = new else { return Ok(Reply::Nil) };
     if new != old {
-        view.patch(key, field.bytes().start, field.set(window, new))?;
+        buffer.patch(key, field.bytes().start, field.set(window, new))?;
     }
     Ok(Reply::Integer(if matches!(change, Some(Change::Set(..))) { old } else { new }))
 }
 
-fn getbit(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    update(view, &request.keys[0], Field::parse_bit(&request.words[2])?, None)
+fn getbit(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    update(buffer, &request.keys[0], Field::parse_bit(&request.words[2])?, None)
 }
 
-fn setbit(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn setbit(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let field = Field::parse_bit(&request.words[2])?;
     let Some(bit @ (0 | 1)) = parse_number(&request.words[3]) else {
         return Err(Reply::error("ERR bit is not an integer or out of range"));
     };
-    grow(request, view, field.bytes().end)?;
-    update(view, &request.keys[0], field, Some(Change::Set(bit, Overflow::Wrap)))
+    grow(request, buffer, field.bytes().end)?;
+    update(buffer, &request.keys[0], field, Some(Change::Set(bit, Overflow::Wrap)))
 }
 
 /// Parses the subcommands of `BITFIELD`.
@@ -122,14 +127,14 @@ fn parse_steps(mut words: &[Bytes]) -> Result<Vec<(Field, Option<Change>)>, Repl
     Ok(steps)
 }
 
-fn bitfield(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn bitfield(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let steps = parse_steps(&request.words[2..])?;
     let written_end = steps.iter().filter_map(|(field, change)| change.and(Some(field.bytes().end))).max();
     if written_end.is_some() && request.definition.access == Read {
         return Err(Reply::error("ERR BITFIELD_RO only supports the GET subcommand"));
     }
-    grow(request, view, written_end.unwrap_or(0))?;
-    let replies = steps.into_iter().map(|(field, change)| update(view, &request.keys[0], field, change));
+    grow(request, buffer, written_end.unwrap_or(0))?;
+    let replies = steps.into_iter().map(|(field, change)| update(buffer, &request.keys[0], field, change));
     replies.collect::<Result<_, _>>().map(Reply::Array)
 }
 
@@ -151,8 +156,12 @@ fn bit_range(len: usize, start: i64, end: i64, unit: usize) -> Range<usize> {
 }
 
 /// The bytes that hold a range of bits, and the positions of those bits within them.
-fn read_bits(view: &mut View, key: &Bytes, bits: &Range<usize>) -> Result<(Bytes, Range<usize>), Reply> {
-    let bytes = view.substring(key, bits.start / 8..bits.end.div_ceil(8), 0)?;
+fn read_bits(
+    buffer: &mut WriteBuffer,
+    key: &Bytes,
+    bits: &Range<usize>,
+) -> Result<(Bytes, Range<usize>), Reply> {
+    let bytes = buffer.substring(key, bits.start / 8..bits.end.div_ceil(8), 0)?;
     Ok((bytes, bits.start % 8..bits.start % 8 + bits.len()))
 }
 
@@ -167,8 +176,8 @@ fn is_set(value: &[u8], bit: usize) -> bool {
     value[bit / 8] & 0x80 >> (bit % 8) != 0
 }
 
-fn bitcount(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let Some(len) = view.string_len(&request.keys[0])? else { return Ok(Reply::Integer(0)) };
+fn bitcount(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let Some(len) = buffer.string_len(&request.keys[0])? else { return Ok(Reply::Integer(0)) };
     let (start, end) = match request.words.len() {
         2 => (0, -1),
         4 | 5 => (request.integer(2)?, request.integer(3)?),
@@ -178,9 +187,9 @@ fn bitcount(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         return Ok(Reply::Integer(0));
     }
     let range = bit_range(len, start, end, parse_unit(request.words.get(4))?);
-    let (value, bits) = read_bits(view, &request.keys[0], &range)?;
+    let (value, bits) = read_bits(buffer, &request.keys[0], &range)?;
     let [head, bytes, tail] = split_range(&bits);
-    view.spend(0, bytes.len() as u64)?;
+    buffer.spend(0, bytes.len() as u64)?;
     let (words, rest) = value[bytes].as_chunks();
     let whole = words
         .iter()
@@ -191,12 +200,12 @@ fn bitcount(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     ))
 }
 
-fn bitpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn bitpos(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let wants_set = match request.integer(2)? {
         bit @ (0 | 1) => bit == 1,
         _ => return Err(Reply::error("ERR The bit argument must be 1 or 0.")),
     };
-    let Some(len) = view.string_len(&request.keys[0])? else {
+    let Some(len) = buffer.string_len(&request.keys[0])? else {
         return Ok(Reply::Integer(-i64::from(wants_set)));
     };
     if request.words.len() > 6 {
@@ -207,9 +216,9 @@ fn bitpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let unit = parse_unit(request.words.get(5))?;
     let end = offset(4)?;
     let range = bit_range(len, start.unwrap_or(0), end.unwrap_or(-1), unit);
-    let (value, bits) = read_bits(view, &request.keys[0], &range)?;
+    let (value, bits) = read_bits(buffer, &request.keys[0], &range)?;
     let [head, bytes, _] = split_range(&bits);
-    view.spend(0, bytes.len() as u64)?;
+    buffer.spend(0, bytes.len() as u64)?;
     let unwanted = [if wants_set { 0 } else { u8::MAX }; 8];
     let skipped = 64 * value[bytes].as_chunks().0.iter().take_while(|word| **word == unwanted).count();
     let found =
@@ -219,7 +228,7 @@ fn bitpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     Ok(found.or(padding).map_or(Reply::Integer(-1), |bit| Reply::count(range.start - bits.start + bit)))
 }
 
-fn bitop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn bitop(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let operator = lowercase(&request.words[1]);
     let target = &request.keys[0];
     let sources = &request.keys[1..];
@@ -229,11 +238,11 @@ fn bitop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         (b"not", _) => return Err(Reply::error("ERR BITOP NOT must be called with a single source key.")),
         _ => return Err(SYNTAX),
     };
-    let values = sources.iter().map(|key| view.string(key).map(Option::unwrap_or_default));
+    let values = sources.iter().map(|key| buffer.string(key).map(Option::unwrap_or_default));
     let values: Vec<Bytes> = values.collect::<Result<_, _>>()?;
-    view.spend(0, values.iter().map(|value| value.len() as u64).sum())?;
+    buffer.spend(0, values.iter().map(|value| value.len() as u64).sum())?;
     let len = values.iter().map(Bytes::len).max().unwrap_or(0);
-    view.check_room(len)?;
+    buffer.check_room(len)?;
     let mut result = vec![initial; len];
     for value in &values {
         let pairs = result.iter_mut().zip(&value[..]);
@@ -249,9 +258,9 @@ fn bitop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     result.resize(len, 0);
     drop(values);
     if len == 0 {
-        view.delete(target);
+        buffer.delete(target);
     } else {
-        view.put(target, result.into(), Expiry::Never)?;
+        buffer.put(target, result.into(), Expiry::Never)?;
     }
     Ok(Reply::count(len))
 }

@@ -8,13 +8,13 @@ use haystack_wire::layout::names;
 use haystack_wire::message::rows::{Index, Row, Type};
 
 use super::ranks::{LARGE_READ_BYTES, SMALL_READ_BYTES};
+use crate::buffer::{Collection, WriteBuffer};
 use crate::context::integer;
 use crate::context::pattern_too_long;
 use crate::family::Request;
 use crate::glob;
 use crate::limits::PATTERN_BYTES_MAX;
 use crate::protocol::{Reply, SYNTAX, lowercase};
-use crate::view::{Collection, View};
 
 const DEFAULT_COUNT: u64 = 10;
 /// As in Redis, a collection of up to this many short elements is returned in one page.
@@ -80,19 +80,19 @@ fn page(collection: &mut Collection<'_>, cursor: u64, count: u64) -> Result<(Vec
 /// Answers a scan. `decode` turns rows of [`Index::Names`] into elements, in the type's usual order.
 pub(super) fn scan(
     request: &Request,
-    view: &mut View,
+    buffer: &mut WriteBuffer,
     kind: Type,
     decode: fn(&[Row]) -> Vec<Element>,
 ) -> Result<Reply, Reply> {
     let cursor = str::from_utf8(&request.words[2]).ok().and_then(|text| text.parse().ok());
     let cursor = cursor.ok_or(Reply::error("ERR invalid cursor"))?;
-    let mut collection = view.collection(request.key(1), kind)?;
+    let mut collection = buffer.collection(request.key(1), kind)?;
     // Redis does not check the options if the key is absent.
     let options = Options::parse(if collection.exists() { &request.words[3..] } else { &[] }, kind)?;
     let (rows, next) = page(&mut collection, cursor, options.count)?;
     let mut found = Vec::new();
     for (name, value) in decode(&rows) {
-        view.spend(0, (options.pattern.len() * name.len()) as u64)?;
+        buffer.spend(0, (options.pattern.len() * name.len()) as u64)?;
         if glob::matches(options.pattern, &name) {
             found.push(Reply::Bulk(name));
             found.extend(value.filter(|_| options.has_values).map(Reply::Bulk));

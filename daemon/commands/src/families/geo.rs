@@ -13,12 +13,12 @@ use bytes::Bytes;
 
 use super::sorted_set::add::{Flags, put_all};
 use super::sorted_set::members::{open, score};
+use crate::buffer::{Collection, WriteBuffer, costs};
 use crate::event_classes::SORTED_SET;
 use crate::family::Access::{Read, ReadWrite, Write};
 use crate::family::Prefetch::{Members, Names, Rows};
 use crate::family::{Definition, Keys, Prefetch, Request, command};
 use crate::protocol::{Reply, SYNTAX, lowercase};
-use crate::view::{Collection, View, costs};
 use cell::Cell;
 use point::{Point, Unit};
 use search::search;
@@ -55,7 +55,7 @@ pub(crate) fn parse_score(longitude: &[u8], latitude: &[u8]) -> Result<f64, Repl
     Point::parse(longitude, latitude).map(|point| Cell::at(point, cell::DEPTH_MAX).scores().start)
 }
 
-fn geoadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn geoadd(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let mut flags = Flags::default();
     let mut words = &request.words[2..];
     while let [word, rest @ ..] = words {
@@ -73,30 +73,30 @@ fn geoadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     }
     let scores = places.iter().map(|[longitude, latitude, _]| parse_score(longitude, latitude));
     let scores: Vec<f64> = scores.collect::<Result<_, _>>()?;
-    put_all(request, view, &flags, places.iter().map(|[.., member]| member).zip(scores))
+    put_all(request, buffer, &flags, places.iter().map(|[.., member]| member).zip(scores))
 }
 
-fn geodist(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn geodist(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let unit = match &request.words[4..] {
         [] => Unit::METER,
         [unit] => Unit::parse(unit)?,
         _ => return Err(SYNTAX),
     };
-    let mut set = open(request, view)?;
+    let mut set = open(request, buffer)?;
     let [from, to] = [2, 3].map(|at| position(&mut set, &request.words[at]));
     Ok(from.zip(to).map_or(Reply::Nil, |(from, to)| unit.reply(from.meters_to(to))))
 }
 
-fn geohash(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let mut set = open(request, view)?;
+fn geohash(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let mut set = open(request, buffer)?;
     let hashes = request.words[2..].iter().map(|member| position(&mut set, member).map(cell::geohash));
     Ok(Reply::Array(hashes.map(|hash| hash.map_or(Reply::Nil, Reply::bulk)).collect()))
 }
 
-fn geopos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn geopos(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let members = &request.words[2..];
-    view.allocate(2 * members.len() * costs::REPLY_ELEMENT)?;
-    let mut set = open(request, view)?;
+    buffer.allocate(2 * members.len() * costs::REPLY_ELEMENT)?;
+    let mut set = open(request, buffer)?;
     let points = members.iter().map(|member| position(&mut set, member));
     Ok(Reply::Array(points.map(|point| point.map_or(Reply::NilArray, Point::reply)).collect()))
 }

@@ -7,13 +7,13 @@ use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::{Index, Row, Type};
 
 use super::{arguments, cursor, ranks};
+use crate::buffer::{Collection, WriteBuffer};
 use crate::event_classes::HASH;
 use crate::family::Access::{Read, ReadWrite, Write};
 use crate::family::Prefetch::{Head, Names, Preview};
 use crate::family::{Definition, Request, command};
 use crate::float::Float;
 use crate::protocol::{OK, Reply, wrong_arity};
-use crate::view::{Collection, View};
 
 pub(super) static COMMANDS: &[Definition] = &[
     command("hdel", -3, Write, Names(1), hdel).notifies(HASH, "hdel"),
@@ -24,9 +24,9 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("hincrby", 4, Write, Names(2), hincrby).notifies(HASH, "hincrby"),
     command("hincrbyfloat", 4, Write, Names(2), hincrbyfloat).notifies(HASH, "hincrbyfloat"),
     command("hkeys", 2, Read, Preview, hkeys),
-    command("hlen", 2, Read, Head, |request, view| ranks::len(request, view, Type::Hash)),
+    command("hlen", 2, Read, Head, |request, buffer| ranks::len(request, buffer, Type::Hash)),
     command("hmget", -3, Read, Names(1), hmget),
-    command("hmset", -4, Write, Names(2), |request, view| hset(request, view).map(|_| OK))
+    command("hmset", -4, Write, Names(2), |request, buffer| hset(request, buffer).map(|_| OK))
         .notifies(HASH, "hset"),
     command("hrandfield", -2, Read, Preview, hrandfield),
     command("hscan", -3, Read, Preview, hscan),
@@ -36,8 +36,8 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("hvals", 2, Read, Preview, hvals),
 ];
 
-fn open<'a>(request: &Request, view: &'a mut View) -> Result<Collection<'a>, Reply> {
-    view.collection(request.key(1), Type::Hash)
+fn open<'a>(request: &Request, buffer: &'a mut WriteBuffer) -> Result<Collection<'a>, Reply> {
+    buffer.collection(request.key(1), Type::Hash)
 }
 
 fn find(hash: &mut Collection<'_>, subkey: &Bytes) -> Option<Field> {
@@ -75,34 +75,34 @@ fn pair(field: Field) -> (Reply, Reply) {
     (Reply::Bulk(field.name), Reply::Bulk(field.value))
 }
 
-fn hdel(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let mut hash = open(request, view)?;
+fn hdel(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let mut hash = open(request, buffer)?;
     Ok(Reply::count(
         request.words[2..].iter().filter_map(|name| hash.take(Index::Names, names::subkey(name))).count(),
     ))
 }
 
-fn hexists(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Ok(Reply::count(get(&mut open(request, view)?, &request.words[2]).is_some()))
+fn hexists(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    Ok(Reply::count(get(&mut open(request, buffer)?, &request.words[2]).is_some()))
 }
 
-fn hget(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Ok(get(&mut open(request, view)?, &request.words[2]).map_or(Reply::Nil, Reply::Bulk))
+fn hget(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    Ok(get(&mut open(request, buffer)?, &request.words[2]).map_or(Reply::Nil, Reply::Bulk))
 }
 
-fn hgetall(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Ok(Reply::Map(in_insertion_order(&open(request, view)?.all()?).map(pair).collect()))
+fn hgetall(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    Ok(Reply::Map(in_insertion_order(&open(request, buffer)?.all()?).map(pair).collect()))
 }
 
 /// Like Valkey 9.1, this does not check the keyword `FIELDS`.
-fn hgetdel(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn hgetdel(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let fields = &request.words[4..];
     if usize::try_from(request.integer(3)?) != Ok(fields.len()) {
         return Err(Reply::error(
             "ERR numfields should be greater than 0 and match the provided number of fields",
         ));
     }
-    let mut hash = open(request, view)?;
+    let mut hash = open(request, buffer)?;
     let values = fields.iter().map(|name| {
         let subkey = names::subkey(name);
         let Some(field) = find(&mut hash, &subkey) else { return Reply::Nil };
@@ -112,10 +112,10 @@ fn hgetdel(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     Ok(Reply::Array(values.collect()))
 }
 
-fn hincrby(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn hincrby(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let name = &request.words[2];
     let increment = request.integer(3)?;
-    let mut hash = open(request, view)?;
+    let mut hash = open(request, buffer)?;
     let old = get(&mut hash, name).map_or(Some(0), |value| parse_number(&value));
     let old = old.ok_or(Reply::error("ERR hash value is not an integer"))?;
     let new = old.checked_add(increment).ok_or(Reply::error("ERR increment or decrement would overflow"))?;
@@ -123,13 +123,13 @@ fn hincrby(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     Ok(Reply::Integer(new))
 }
 
-fn hincrbyfloat(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn hincrbyfloat(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let name = &request.words[2];
     let increment = Float::parse(&request.words[3])?;
     if !increment.is_finite() {
         return Err(Reply::error("ERR value is NaN or Infinity"));
     }
-    let mut hash = open(request, view)?;
+    let mut hash = open(request, buffer)?;
     let old = Float::parse(get(&mut hash, name).as_deref().unwrap_or(b"0"));
     let old = old.map_err(|error| match error {
         Reply::Error(_) => Reply::error("ERR hash value is not a float"),
@@ -140,19 +140,19 @@ fn hincrbyfloat(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     Ok(Reply::Bulk(new))
 }
 
-fn hkeys(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Ok(Reply::strings(in_insertion_order(&open(request, view)?.all()?).map(|field| field.name)))
+fn hkeys(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    Ok(Reply::strings(in_insertion_order(&open(request, buffer)?.all()?).map(|field| field.name)))
 }
 
-fn hmget(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let mut hash = open(request, view)?;
+fn hmget(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let mut hash = open(request, buffer)?;
     let values = request.words[2..].iter().map(|name| get(&mut hash, name).map_or(Reply::Nil, Reply::Bulk));
     Ok(Reply::Array(values.collect()))
 }
 
-fn hrandfield(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn hrandfield(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let (count, has_values) = arguments::sample_options(&request.words, b"withvalues")?;
-    let rows = open(request, view)?.sample(count.unwrap_or(1))?;
+    let rows = open(request, buffer)?.sample(count.unwrap_or(1))?;
     let mut fields = rows.iter().map(Field::from_row);
     Ok(match count {
         None => fields.next().map_or(Reply::Nil, |field| Reply::Bulk(field.name)),
@@ -161,30 +161,30 @@ fn hrandfield(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     })
 }
 
-fn hscan(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    cursor::scan(request, view, Type::Hash, |rows| {
+fn hscan(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    cursor::scan(request, buffer, Type::Hash, |rows| {
         in_insertion_order(rows).map(|field| (field.name, Some(field.value))).collect()
     })
 }
 
-fn hset(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn hset(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let (pairs, []) = request.words[2..].as_chunks() else {
         return Err(wrong_arity(request.definition.name));
     };
-    let mut hash = open(request, view)?;
+    let mut hash = open(request, buffer)?;
     Ok(Reply::count(pairs.iter().filter(|[name, value]| set(&mut hash, name, value.clone())).count()))
 }
 
-fn hsetnx(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let mut hash = open(request, view)?;
+fn hsetnx(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let mut hash = open(request, buffer)?;
     let name = &request.words[2];
     Ok(Reply::count(get(&mut hash, name).is_none() && set(&mut hash, name, request.words[3].clone())))
 }
 
-fn hstrlen(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Ok(Reply::count(get(&mut open(request, view)?, &request.words[2]).map_or(0, |value| value.len())))
+fn hstrlen(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    Ok(Reply::count(get(&mut open(request, buffer)?, &request.words[2]).map_or(0, |value| value.len())))
 }
 
-fn hvals(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Ok(Reply::strings(in_insertion_order(&open(request, view)?.all()?).map(|field| field.value)))
+fn hvals(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    Ok(Reply::strings(in_insertion_order(&open(request, buffer)?.all()?).map(|field| field.value)))
 }

@@ -6,12 +6,12 @@ mod registers;
 use bytes::Bytes;
 use haystack_wire::message::data::Expiry;
 
+use crate::buffer::WriteBuffer;
 use crate::event_classes::STRING;
 use crate::family::Access::{Read, ReadWrite, Write};
 use crate::family::Prefetch::Value;
 use crate::family::{Definition, Keys, Request, command};
 use crate::protocol::{OK, Reply, lowercase, unknown_subcommand};
-use crate::view::View;
 use counter::Counter;
 use registers::{REGISTERS, Registers, estimate, place};
 
@@ -31,13 +31,13 @@ pub(super) static COMMANDS: &[Definition] = &[
 /// Runs `edit` on the counter in the first key, and stores the counter if `edit` returns true. Returns that result.
 fn update(
     request: &Request,
-    view: &mut View,
-    edit: impl FnOnce(&mut Counter<'_>, &mut View) -> Result<bool, Reply>,
+    buffer: &mut WriteBuffer,
+    edit: impl FnOnce(&mut Counter<'_>, &mut WriteBuffer) -> Result<bool, Reply>,
 ) -> Result<bool, Reply> {
     let key = &request.keys[0];
-    let old = view.string(key)?;
+    let old = buffer.string(key)?;
     let mut counter = Counter::open(old.as_deref())?;
-    if !edit(&mut counter, view)? {
+    if !edit(&mut counter, buffer)? {
         return Ok(false);
     }
     let new = counter.into_bytes();
@@ -50,35 +50,35 @@ fn update(
         Vec::from_iter(changed.map(|(at, (_, new))| (at, Bytes::copy_from_slice(new))))
     });
     match changes {
-        Some(changes) => changes.into_iter().try_for_each(|(at, block)| view.patch(key, at, block))?,
-        None => view.put(key, new.into(), Expiry::Keep)?,
+        Some(changes) => changes.into_iter().try_for_each(|(at, block)| buffer.patch(key, at, block))?,
+        None => buffer.put(key, new.into(), Expiry::Keep)?,
     }
-    view.spend(0, 0).map(|()| true)
+    buffer.spend(0, 0).map(|()| true)
 }
 
 /// Raises registers, and returns whether any was lower.
 fn raise_all(
     counter: &mut Counter<'_>,
-    view: &mut View,
+    buffer: &mut WriteBuffer,
     mut ranks: impl Iterator<Item = (usize, u8)>,
 ) -> Result<bool, Reply> {
     ranks.try_fold(false, |has_raised, (index, rank)| {
         let mut searched = 0;
         let is_raised = counter.raise(index, rank, &mut searched)?;
-        view.spend(0, searched as u64).map(|()| has_raised || is_raised)
+        buffer.spend(0, searched as u64).map(|()| has_raised || is_raised)
     })
 }
 
-fn add(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn add(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let elements = &request.words[2..];
     // Each search of a sparse counter is linear, so a long list of repeated elements must not reach it.
     let mut highest = vec![0; if elements.len() > 8 { REGISTERS } else { 0 }];
     let ranks = elements.iter().map(|element| place(element)).filter(|(index, rank)| {
         highest.get_mut(*index).is_none_or(|highest| std::mem::replace(highest, *rank.max(highest)) < *rank)
     });
-    let is_changed = update(request, view, |counter, view| {
-        view.spend(0, elements.iter().map(|element| element.len() as u64).sum())?;
-        let is_changed = raise_all(counter, view, ranks)? || view.get(&request.keys[0]).is_none();
+    let is_changed = update(request, buffer, |counter, buffer| {
+        buffer.spend(0, elements.iter().map(|element| element.len() as u64).sum())?;
+        let is_changed = raise_all(counter, buffer, ranks)? || buffer.get(&request.keys[0]).is_none();
         if is_changed {
             counter.outdate_estimate();
         }
@@ -88,28 +88,28 @@ fn add(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 /// The union of all keys, and whether any of them is dense.
-fn union(request: &Request, view: &mut View) -> Result<(Registers, bool), Reply> {
+fn union(request: &Request, buffer: &mut WriteBuffer) -> Result<(Registers, bool), Reply> {
     let mut union = [0; REGISTERS];
     let mut has_dense = false;
     for key in &request.keys {
-        let Some(value) = view.string(key)? else { continue };
-        view.spend(0, value.len() as u64)?;
+        let Some(value) = buffer.string(key)? else { continue };
+        buffer.spend(0, value.len() as u64)?;
         let counter = Counter::open(Some(&value))?;
         counter.add_to(&mut union)?;
         has_dense |= counter.is_dense();
     }
-    view.spend(0, REGISTERS as u64).map(|()| (union, has_dense))
+    buffer.spend(0, REGISTERS as u64).map(|()| (union, has_dense))
 }
 
-fn count(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn count(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     if let [key] = &request.keys[..]
-        && let Some(count) = Counter::open(view.string(key)?.as_deref())?.cached_estimate()
+        && let Some(count) = Counter::open(buffer.string(key)?.as_deref())?.cached_estimate()
     {
         return Ok(Reply::Integer(count));
     }
-    let count = estimate(&union(request, view)?.0);
+    let count = estimate(&union(request, buffer)?.0);
     if request.writes() {
-        update(request, view, |counter, _| {
+        update(request, buffer, |counter, _| {
             counter.cache_estimate(count);
             Ok(true)
         })?;
@@ -117,26 +117,35 @@ fn count(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     Ok(Reply::Integer(count))
 }
 
-fn merge(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (union, has_dense) = union(request, view)?;
-    update(request, view, |counter, view| {
+fn merge(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let (union, has_dense) = union(request, buffer)?;
+    update(request, buffer, |counter, buffer| {
         if has_dense {
             counter.make_dense()?;
         }
         let own = counter.registers()?;
-        raise_all(counter, view, union.into_iter().enumerate().filter(|(index, rank)| *rank > own[*index]))?;
+        raise_all(
+            counter,
+            buffer,
+            union.into_iter().enumerate().filter(|(index, rank)| *rank > own[*index]),
+        )?;
         counter.outdate_estimate();
         Ok(true)
     })?;
-    view.report(&request.keys[0], &[(STRING, "pfadd")]);
+    buffer.report(&request.keys[0], &[(STRING, "pfadd")]);
     Ok(OK)
 }
 
-fn debug(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let value = view.string(&request.keys[0])?.ok_or(Reply::error("ERR The specified key does not exist"))?;
+fn debug(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let value =
+        buffer.string(&request.keys[0])?.ok_or(Reply::error("ERR The specified key does not exist"))?;
     let counter = Counter::open(Some(&value))?;
     let mut make_dense = || {
-        update(request, view, |it, _| if it.is_dense() { Ok(false) } else { it.make_dense().map(|()| true) })
+        update(
+            request,
+            buffer,
+            |it, _| if it.is_dense() { Ok(false) } else { it.make_dense().map(|()| true) },
+        )
     };
     match &*lowercase(&request.words[1]) {
         b"encoding" => Ok(Reply::Status(if counter.is_dense() { "dense" } else { "sparse" }.into())),
@@ -150,12 +159,12 @@ fn debug(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 /// Checks that both encodings keep their registers, and that the estimate is within five standard errors.
-fn self_test(_: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn self_test(_: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let mut counter = Counter::open(None)?;
     let mut expected = [0; REGISTERS];
     for count in 1..=SELF_TEST_ELEMENTS {
         let (index, rank) = place(&count.to_le_bytes());
-        raise_all(&mut counter, view, [(index, rank)].into_iter())?;
+        raise_all(&mut counter, buffer, [(index, rank)].into_iter())?;
         expected[index] = rank.max(expected[index]);
         if count % 500 == 0
             && (counter.registers()? != expected || (estimate(&expected) - count).abs() > count / 25)

@@ -6,6 +6,7 @@ use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::Type;
 use haystack_wire::unlisted_variant;
 
+use crate::buffer::{Entry, WriteBuffer};
 use crate::context::integer;
 use crate::event_classes::{GENERIC, NEW};
 use crate::family::Access::{Read, ReadWrite, Write};
@@ -13,7 +14,6 @@ use crate::family::Prefetch::{Source, Value};
 use crate::family::{Arguments, Definition, Keys, LENGTH, Request, Use, command, native};
 use crate::native::{Change, Native, Output};
 use crate::protocol::{Limit, OK, Reply, SYNTAX, echoed, lowercase, unknown_subcommand, wrong_arity};
-use crate::view::{Entry, View};
 
 /// The longest string that Redis calls `embstr`.
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -27,9 +27,9 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("memory", -2, Read, LENGTH, memory).with_keys(Keys::AFTER_SUBCOMMAND).with_use(Use::Never),
     command("move", 3, ReadWrite, Value, move_key),
     command("object", -2, Read, LENGTH, object).with_keys(Keys::AFTER_SUBCOMMAND).with_use(Use::Never),
-    command("rename", 3, ReadWrite, Source, |request, view| rename(request, view, true).map(|_| OK))
+    command("rename", 3, ReadWrite, Source, |request, buffer| rename(request, buffer, true).map(|_| OK))
         .with_keys(Keys::Between(1, 2)),
-    command("renamenx", 3, ReadWrite, Source, |request, view| rename(request, view, false))
+    command("renamenx", 3, ReadWrite, Source, |request, buffer| rename(request, buffer, false))
         .with_keys(Keys::Between(1, 2)),
     native("touch", -2, Read, |args| Ok(count(args, &Change::None)))
         .with_keys(Keys::ALL)
@@ -44,23 +44,28 @@ fn count(args: &Arguments<'_>, change: &Change) -> Native {
 }
 
 /// Whether the source exists and the destination may be written. The latter is undeclared if it is in another database.
-fn can_transfer(view: &mut View, from: &Bytes, to: &Bytes, replaces: bool) -> Result<bool, Reply> {
+fn can_transfer(buffer: &mut WriteBuffer, from: &Bytes, to: &Bytes, replaces: bool) -> Result<bool, Reply> {
     if from == to {
         return Err(Reply::error("ERR source and destination objects are the same"));
     }
-    view.require(to, false)?;
-    Ok(view.get(from).is_some() && (replaces || view.get(to).is_none()))
+    buffer.require(to, false)?;
+    Ok(buffer.get(from).is_some() && (replaces || buffer.get(to).is_none()))
 }
 
-fn transfer(view: &mut View, from: &Bytes, to: &Bytes, events: [&'static str; 2]) -> Result<(), Reply> {
-    view.rename(from, to)?;
-    view.notify(to, NEW, "new");
-    view.notify(from, GENERIC, events[0]);
-    view.notify(to, GENERIC, events[1]);
+fn transfer(
+    buffer: &mut WriteBuffer,
+    from: &Bytes,
+    to: &Bytes,
+    events: [&'static str; 2],
+) -> Result<(), Reply> {
+    buffer.rename(from, to)?;
+    buffer.notify(to, NEW, "new");
+    buffer.notify(from, GENERIC, events[0]);
+    buffer.notify(to, GENERIC, events[1]);
     Ok(())
 }
 
-fn copy(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn copy(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let mut rest = request.words[3..].iter();
     let mut replaces = false;
     let mut database = request.context.database;
@@ -73,37 +78,37 @@ fn copy(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     }
     let from = &request.keys[0];
     let to = &database.key(&request.words[2]);
-    let is_copied = can_transfer(view, from, to, replaces)?;
+    let is_copied = can_transfer(buffer, from, to, replaces)?;
     if is_copied {
-        view.copy(from, to)?;
-        view.report(to, &[(GENERIC, "copy_to")]);
+        buffer.copy(from, to)?;
+        buffer.report(to, &[(GENERIC, "copy_to")]);
     }
     Ok(Reply::count(is_copied))
 }
 
-fn rename(request: &Request, view: &mut View, replaces: bool) -> Result<Reply, Reply> {
+fn rename(request: &Request, buffer: &mut WriteBuffer, replaces: bool) -> Result<Reply, Reply> {
     let from = &request.keys[0];
     let to = &request.keys[1];
-    view.get(from).ok_or(Reply::error("ERR no such key"))?;
-    let is_renamed = from != to && can_transfer(view, from, to, replaces)?;
+    buffer.get(from).ok_or(Reply::error("ERR no such key"))?;
+    let is_renamed = from != to && can_transfer(buffer, from, to, replaces)?;
     if is_renamed {
-        transfer(view, from, to, ["rename_from", "rename_to"])?;
+        transfer(buffer, from, to, ["rename_from", "rename_to"])?;
     }
     Ok(Reply::count(is_renamed))
 }
 
-fn move_key(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn move_key(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let database = request.context.parse_database(&request.words[2])?;
     let from = &request.keys[0];
     let to = &database.key(&request.words[1]);
-    let is_moved = can_transfer(view, from, to, false)?;
+    let is_moved = can_transfer(buffer, from, to, false)?;
     if is_moved {
-        transfer(view, from, to, ["move_from", "move_to"])?;
+        transfer(buffer, from, to, ["move_from", "move_to"])?;
     }
     Ok(Reply::count(is_moved))
 }
 
-fn memory(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn memory(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     if !request.words[1].eq_ignore_ascii_case(b"usage") {
         return Err(unknown_subcommand(&request.words, "USAGE; see also `haystackctl status`"));
     }
@@ -115,8 +120,8 @@ fn memory(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         }
     }
     let key = request.key(2);
-    let Some(entry @ Entry { kind, ttl_ms, .. }) = view.get(&key).cloned() else { return Ok(Reply::Nil) };
-    let head = kind.map(|kind| view.collection(key.clone(), kind).map(|it| it.summary())).transpose()?;
+    let Some(entry @ Entry { kind, ttl_ms, .. }) = buffer.get(&key).cloned() else { return Ok(Reply::Nil) };
+    let head = kind.map(|kind| buffer.collection(key.clone(), kind).map(|it| it.summary())).transpose()?;
     let expiry = ttl_ms.map_or(0, |_| estimate::expiry(key.len()));
     Ok(Reply::count(estimate::key(key.len(), entry.string_len(), head.as_ref()) + expiry))
 }
@@ -135,8 +140,8 @@ fn encoding(entry: &Entry) -> &'static str {
     }
 }
 
-fn object(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let entry = || view.get(&request.key(2));
+fn object(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let entry = || buffer.get(&request.key(2));
     match (&*lowercase(&request.words[1]), &request.words[2..]) {
         (b"encoding", [_]) => Ok(entry().map_or(Reply::Nil, |entry| Reply::bulk(encoding(entry)))),
         (b"refcount", [_]) => Ok(entry().map_or(Reply::Nil, |_| Reply::Integer(1))),

@@ -9,6 +9,7 @@ use haystack_wire::message::rows::{Index, Row, SEARCHED_BYTES_MAX, Type};
 
 use super::arguments::{self, EndNames, MultiPop};
 use super::ranks::{self, Walk};
+use crate::buffer::{Collection, WriteBuffer};
 use crate::context::timeout;
 use crate::event_classes::{Event, LIST};
 use crate::family::Access::{Read, ReadWrite, Write};
@@ -16,7 +17,6 @@ use crate::family::Keys::{Between, Counted};
 use crate::family::Prefetch::{self, Head, Preview};
 use crate::family::{Definition, Request, command};
 use crate::protocol::{OK, Reply, SYNTAX, lowercase, wrong_arity};
-use crate::view::{Collection, View};
 
 const ENDS: EndNames = ["left", "right"];
 /// A search of more bytes lets the leader compare the elements, instead of reading them all.
@@ -25,36 +25,38 @@ const READ_SEARCH_BYTES_MAX: u64 = 2 << 20;
 pub(super) static COMMANDS: &[Definition] = &[
     command("blmove", 6, ReadWrite, Preview, lmove).with_keys(Between(1, 2)),
     command("blmpop", -5, ReadWrite, Preview, pop_many).with_keys(Counted(2)),
-    command("blpop", -3, ReadWrite, Prefetch::End(Front), |request, view| bpop(request, view, Front))
+    command("blpop", -3, ReadWrite, Prefetch::End(Front), |request, buffer| bpop(request, buffer, Front))
         .with_keys(Between(1, -2))
         .notifies(LIST, "lpop"),
-    command("brpop", -3, ReadWrite, Prefetch::End(Back), |request, view| bpop(request, view, Back))
+    command("brpop", -3, ReadWrite, Prefetch::End(Back), |request, buffer| bpop(request, buffer, Back))
         .with_keys(Between(1, -2))
         .notifies(LIST, "rpop"),
     command("brpoplpush", 4, ReadWrite, Prefetch::End(Back), rpoplpush).with_keys(Between(1, 2)),
     command("lindex", 3, Read, Preview, lindex),
     command("linsert", 5, Write, Preview, linsert).notifies(LIST, "linsert"),
-    command("llen", 2, Read, Head, |request, view| ranks::len(request, view, Type::List)),
+    command("llen", 2, Read, Head, |request, buffer| ranks::len(request, buffer, Type::List)),
     command("lmove", 5, ReadWrite, Preview, lmove).with_keys(Between(1, 2)),
     command("lmpop", -4, ReadWrite, Preview, pop_many).with_keys(Counted(1)),
-    command("lpop", -2, ReadWrite, Prefetch::End(Front), |request, view| pop(request, view, Front))
+    command("lpop", -2, ReadWrite, Prefetch::End(Front), |request, buffer| pop(request, buffer, Front))
         .notifies(LIST, "lpop"),
     command("lpos", -3, Read, Preview, lpos),
-    command("lpush", -3, Write, Head, |request, view| push(request, view, Front)).notifies(LIST, "lpush"),
-    command("lpushx", -3, Write, Head, |request, view| pushx(request, view, Front)).notifies(LIST, "lpush"),
+    command("lpush", -3, Write, Head, |request, buffer| push(request, buffer, Front)).notifies(LIST, "lpush"),
+    command("lpushx", -3, Write, Head, |request, buffer| pushx(request, buffer, Front))
+        .notifies(LIST, "lpush"),
     command("lrange", 4, Read, Preview, lrange),
     command("lrem", 4, Write, Preview, lrem).notifies(LIST, "lrem"),
     command("lset", 4, Write, Preview, lset).notifies(LIST, "lset"),
     command("ltrim", 4, Write, Preview, ltrim).notifies(LIST, "ltrim"),
-    command("rpop", -2, ReadWrite, Prefetch::End(Back), |request, view| pop(request, view, Back))
+    command("rpop", -2, ReadWrite, Prefetch::End(Back), |request, buffer| pop(request, buffer, Back))
         .notifies(LIST, "rpop"),
     command("rpoplpush", 3, ReadWrite, Prefetch::End(Back), rpoplpush).with_keys(Between(1, 2)),
-    command("rpush", -3, Write, Head, |request, view| push(request, view, Back)).notifies(LIST, "rpush"),
-    command("rpushx", -3, Write, Head, |request, view| pushx(request, view, Back)).notifies(LIST, "rpush"),
+    command("rpush", -3, Write, Head, |request, buffer| push(request, buffer, Back)).notifies(LIST, "rpush"),
+    command("rpushx", -3, Write, Head, |request, buffer| pushx(request, buffer, Back))
+        .notifies(LIST, "rpush"),
 ];
 
-fn open<'a>(request: &Request, view: &'a mut View) -> Result<Collection<'a>, Reply> {
-    view.collection(request.key(1), Type::List)
+fn open<'a>(request: &Request, buffer: &'a mut WriteBuffer) -> Result<Collection<'a>, Reply> {
+    buffer.collection(request.key(1), Type::List)
 }
 
 /// Pushes elements one after the other.
@@ -104,22 +106,22 @@ fn search(
     Ok(found)
 }
 
-fn push(request: &Request, view: &mut View, end: End) -> Result<Reply, Reply> {
-    let mut list = open(request, view)?;
+fn push(request: &Request, buffer: &mut WriteBuffer, end: End) -> Result<Reply, Reply> {
+    let mut list = open(request, buffer)?;
     extend(&mut list, end, request.words[2..].iter().cloned());
     Ok(Reply::count(list.len()))
 }
 
-fn pushx(request: &Request, view: &mut View, end: End) -> Result<Reply, Reply> {
-    if open(request, view)?.exists() { push(request, view, end) } else { Ok(Reply::Integer(0)) }
+fn pushx(request: &Request, buffer: &mut WriteBuffer, end: End) -> Result<Reply, Reply> {
+    if open(request, buffer)?.exists() { push(request, buffer, end) } else { Ok(Reply::Integer(0)) }
 }
 
-fn pop(request: &Request, view: &mut View, end: End) -> Result<Reply, Reply> {
+fn pop(request: &Request, buffer: &mut WriteBuffer, end: End) -> Result<Reply, Reply> {
     if request.words.len() > 3 {
         return Err(wrong_arity(request.definition.name));
     }
     let count = arguments::pop_count(&request.words)?;
-    let mut list = open(request, view)?;
+    let mut list = open(request, buffer)?;
     Ok(match count {
         None => ranks::pop(&mut list, end, 1)?.pop().map_or(Reply::Nil, |row| Reply::Bulk(row.value)),
         Some(count) if list.exists() => elements(ranks::pop(&mut list, end, count)?),
@@ -127,8 +129,8 @@ fn pop(request: &Request, view: &mut View, end: End) -> Result<Reply, Reply> {
     })
 }
 
-fn bpop(request: &Request, view: &mut View, end: End) -> Result<Reply, Reply> {
-    let popped = ranks::try_pop(request, view, Type::List, end)?;
+fn bpop(request: &Request, buffer: &mut WriteBuffer, end: End) -> Result<Reply, Reply> {
+    let popped = ranks::try_pop(request, buffer, Type::List, end)?;
     Ok(popped.map_or(Reply::NilArray, |(name, row)| Reply::strings([name, row.value])))
 }
 
@@ -136,50 +138,50 @@ fn pop_event(end: End) -> Event {
     (LIST, if end == Front { "lpop" } else { "rpop" })
 }
 
-fn pop_many(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn pop_many(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let pop = MultiPop::parse(request, ENDS)?;
     let event = pop_event(pop.end);
-    let popped = ranks::pop_first(request, view, Type::List, pop)?;
-    request.keys.iter().for_each(|key| view.report(key, &[event]));
+    let popped = ranks::pop_first(request, buffer, Type::List, pop)?;
+    request.keys.iter().for_each(|key| buffer.report(key, &[event]));
     Ok(popped.map_or(Reply::NilArray, |(name, rows)| Reply::Array(vec![Reply::Bulk(name), elements(rows)])))
 }
 
-fn move_element(request: &Request, view: &mut View, from: End, to: End) -> Result<Reply, Reply> {
-    if open(request, view)?.exists() {
+fn move_element(request: &Request, buffer: &mut WriteBuffer, from: End, to: End) -> Result<Reply, Reply> {
+    if open(request, buffer)?.exists() {
         // A destination of the wrong type must fail the command before the element is removed.
-        view.collection(request.key(2), Type::List)?;
+        buffer.collection(request.key(2), Type::List)?;
     }
-    let Some(row) = ranks::pop(&mut open(request, view)?, from, 1)?.pop() else { return Ok(Reply::Nil) };
-    extend(&mut view.collection(request.key(2), Type::List)?, to, [row.value.clone()]);
+    let Some(row) = ranks::pop(&mut open(request, buffer)?, from, 1)?.pop() else { return Ok(Reply::Nil) };
+    extend(&mut buffer.collection(request.key(2), Type::List)?, to, [row.value.clone()]);
     let events = [(LIST, if to == Front { "lpush" } else { "rpush" }), pop_event(from)];
-    view.report(&request.keys[1], if request.keys[0] == request.keys[1] { &events } else { &events[..1] });
-    view.report(&request.keys[0], &events[1..]);
+    buffer.report(&request.keys[1], if request.keys[0] == request.keys[1] { &events } else { &events[..1] });
+    buffer.report(&request.keys[0], &events[1..]);
     Ok(Reply::Bulk(row.value))
 }
 
 /// `LMOVE`, and `BLMOVE`, which adds a timeout.
-fn lmove(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn lmove(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let from = arguments::end(&request.words[3], ENDS)?;
     let to = arguments::end(&request.words[4], ENDS)?;
     request.words.get(5).map(|word| timeout(word)).transpose()?;
-    move_element(request, view, from, to)
+    move_element(request, buffer, from, to)
 }
 
 /// `RPOPLPUSH`, and `BRPOPLPUSH`, which adds a timeout.
-fn rpoplpush(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn rpoplpush(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     request.words.get(3).map(|word| timeout(word)).transpose()?;
-    move_element(request, view, Back, Front)
+    move_element(request, buffer, Back, Front)
 }
 
-fn lindex(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let mut list = open(request, view)?;
+fn lindex(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let mut list = open(request, buffer)?;
     let row = if list.exists() { row_at(&mut list, request.integer(2)?)? } else { None };
     Ok(row.map_or(Reply::Nil, |row| Reply::Bulk(row.value)))
 }
 
-fn linsert(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn linsert(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let side = arguments::end(&request.words[2], ["before", "after"])?;
-    let mut list = open(request, view)?;
+    let mut list = open(request, buffer)?;
     let element = request.words[4].clone();
     let Some((pivot, _)) = search(&mut list, &request.words[3], Front, 1, u64::MAX)?.pop() else {
         return Ok(Reply::Integer(if list.exists() { -1 } else { 0 }));
@@ -193,7 +195,7 @@ fn linsert(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     Ok(Reply::count(list.len()))
 }
 
-fn lpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn lpos(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let mut occurrence = 1;
     let mut count = None;
     let mut depth = 0;
@@ -215,30 +217,30 @@ fn lpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let from = if occurrence < 0 { Back } else { Front };
     let skipped = occurrence.unsigned_abs() - 1;
     let wanted = count.map_or(1, limit_or_max).saturating_add(skipped);
-    let found = search(&mut open(request, view)?, &request.words[2], from, wanted, limit_or_max(depth))?;
+    let found = search(&mut open(request, buffer)?, &request.words[2], from, wanted, limit_or_max(depth))?;
     let mut ranks =
         found.iter().skip(skipped.try_into().unwrap_or(usize::MAX)).map(|(rank, _)| Reply::count(*rank));
     Ok(if count.is_some() { Reply::Array(ranks.collect()) } else { ranks.next().unwrap_or(Reply::Nil) })
 }
 
-fn lrange(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn lrange(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let first = request.integer(2)?;
     let last = request.integer(3)?;
-    let mut list = open(request, view)?;
+    let mut list = open(request, buffer)?;
     list.range(Index::Order, ranks::between(first, last, list.len())).map(elements)
 }
 
-fn lrem(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn lrem(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let count = request.integer(2)?;
-    let mut list = open(request, view)?;
+    let mut list = open(request, buffer)?;
     let from = if count < 0 { Back } else { Front };
     let found = search(&mut list, &request.words[3], from, limit_or_max(count.unsigned_abs()), u64::MAX)?;
     let rows: Vec<Row> = found.into_iter().map(|(_, row)| row).collect();
     ranks::remove(&mut list, &rows).map(|()| Reply::count(rows.len()))
 }
 
-fn lset(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let mut list = open(request, view)?;
+fn lset(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let mut list = open(request, buffer)?;
     if !list.exists() {
         return Err(Reply::error("ERR no such key"));
     }
@@ -247,10 +249,10 @@ fn lset(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     Ok(OK)
 }
 
-fn ltrim(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn ltrim(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let first = request.integer(2)?;
     let last = request.integer(3)?;
-    let mut list = open(request, view)?;
+    let mut list = open(request, buffer)?;
     let kept = ranks::between(first, last, list.len());
     let removed = [0..kept.start, kept.end..list.len()];
     ranks::trim(&mut list, removed, [kept, 0..0]).map(|()| OK)

@@ -8,10 +8,10 @@ use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::message::rows::{End, Index, Row, Type};
 
 use super::arguments::MultiPop;
+use crate::buffer::{Collection, WriteBuffer, over_limit, row_bytes};
 use crate::context::timeout;
 use crate::family::Request;
 use crate::protocol::Reply;
-use crate::view::{Collection, View, over_limit, row_bytes};
 
 /// The size of a read that costs little more than its round trip.
 pub(super) const SMALL_READ_BYTES: u64 = 64 << 10;
@@ -25,8 +25,8 @@ const WINDOW_GROWTH: u64 = 8;
 const UNSKIPPED_BYTES: u64 = 128 << 10;
 
 /// Replies with the number of elements in the request's key.
-pub(super) fn len(request: &Request, view: &mut View, kind: Type) -> Result<Reply, Reply> {
-    Ok(Reply::count(view.collection(request.key(1), kind)?.len()))
+pub(super) fn len(request: &Request, buffer: &mut WriteBuffer, kind: Type) -> Result<Reply, Reply> {
+    Ok(Reply::count(buffer.collection(request.key(1), kind)?.len()))
 }
 
 /// The ranks from `first` to `last` inclusive. Negative indexes count from the end.
@@ -91,12 +91,12 @@ pub(super) fn pop(collection: &mut Collection<'_>, from: End, limit: u64) -> Res
 /// Pops from the first key that exists, and returns its name and the rows.
 pub(super) fn pop_first(
     request: &Request,
-    view: &mut View,
+    buffer: &mut WriteBuffer,
     kind: Type,
     MultiPop { keys, end, count }: MultiPop,
 ) -> Result<Option<(Bytes, Vec<Row>)>, Reply> {
     for at in keys {
-        let rows = pop(&mut view.collection(request.key(at), kind)?, end, count)?;
+        let rows = pop(&mut buffer.collection(request.key(at), kind)?, end, count)?;
         if !rows.is_empty() {
             return Ok(Some((request.words[at].clone(), rows)));
         }
@@ -107,13 +107,13 @@ pub(super) fn pop_first(
 /// One attempt of a blocking pop whose arguments are `key... timeout`.
 pub(super) fn try_pop(
     request: &Request,
-    view: &mut View,
+    buffer: &mut WriteBuffer,
     kind: Type,
     end: End,
 ) -> Result<Option<(Bytes, Row)>, Reply> {
     let keys = 1..request.words.len() - 1;
     timeout(&request.words[keys.end])?;
-    let popped = pop_first(request, view, kind, MultiPop { keys, end, count: 1 })?;
+    let popped = pop_first(request, buffer, kind, MultiPop { keys, end, count: 1 })?;
     Ok(popped.and_then(|(name, mut rows)| Some((name, rows.pop()?))))
 }
 

@@ -9,6 +9,7 @@ use haystack_wire::message::rows::{End, Row, Type};
 
 use super::{hash, list, ranks, set};
 use crate::access::check_key;
+use crate::buffer::{WriteBuffer, costs};
 use crate::context::integer;
 use crate::context::pattern_too_long;
 use crate::event_classes::LIST;
@@ -18,7 +19,6 @@ use crate::family::{Definition, Keys, Request, command};
 use crate::float::parse_double_leniently;
 use crate::limits::PATTERN_BYTES_MAX;
 use crate::protocol::{Reply, SYNTAX, lowercase};
-use crate::view::{View, costs};
 
 const KEYS: Keys = Keys::FirstAndOptions { named: destination, prefixes };
 
@@ -58,29 +58,34 @@ impl<'a> Pattern<'a> {
     }
 
     /// The value for an element. A key of the wrong type counts as absent.
-    fn look_up(self, request: &Request, view: &mut View, element: &Bytes) -> Result<Option<Bytes>, Reply> {
+    fn look_up(
+        self,
+        request: &Request,
+        buffer: &mut WriteBuffer,
+        element: &Bytes,
+    ) -> Result<Option<Bytes>, Reply> {
         let (name, field) = match self {
             Self::Element => return Ok(Some(element.clone())),
             Self::Constant => return Ok(None),
             Self::Key { prefix, suffix, field } => (Bytes::from([prefix, element, suffix].concat()), field),
         };
-        // The view keeps the name, so its bytes count as several rows.
-        view.spend(1 + name.len() as u64 / 16, 0)?;
+        // The write buffer keeps the name, so its bytes count as several rows.
+        buffer.spend(1 + name.len() as u64 / 16, 0)?;
         // The user's access to the prefix has been checked, but the full name may be reserved or too long.
         if check_key("", &[Bytes::new()], request.context, &name).is_err() {
             return Ok(None);
         }
         let key = request.context.database.key(&name);
         let value = match field {
-            None => view.string(&key).ok().flatten(),
+            None => buffer.string(&key).ok().flatten(),
             Some(field) => {
-                view.collection(key.clone(), Type::Hash).ok().and_then(|mut it| hash::get(&mut it, field))
+                buffer.collection(key.clone(), Type::Hash).ok().and_then(|mut it| hash::get(&mut it, field))
             }
         };
         if request.definition.is_use(request.context) {
-            view.note_use(&key);
+            buffer.note_use(&key);
         }
-        view.spend(0, value.as_ref().map_or(0, Bytes::len) as u64).map(|()| value)
+        buffer.spend(0, value.as_ref().map_or(0, Bytes::len) as u64).map(|()| value)
     }
 }
 
@@ -170,16 +175,16 @@ enum Weight {
 /// The selected elements of the source, in the order of the result.
 fn sorted_elements(
     request: &Request,
-    view: &mut View,
+    buffer: &mut WriteBuffer,
     options: &mut Options<'_>,
 ) -> Result<Vec<Bytes>, Reply> {
-    let (kind, decode): (_, fn(&Row) -> Bytes) = match view.get(&request.keys[0]).and_then(|entry| entry.kind)
-    {
-        Some(Type::Set) => (Type::Set, set_member),
-        Some(Type::SortedSet) => (Type::SortedSet, |row| Scored::from_order_row(row).member),
-        _ => (Type::List, |row| row.value.clone()),
-    };
-    let mut source = view.collection(request.key(1), kind)?;
+    let (kind, decode): (_, fn(&Row) -> Bytes) =
+        match buffer.get(&request.keys[0]).and_then(|entry| entry.kind) {
+            Some(Type::Set) => (Type::Set, set_member),
+            Some(Type::SortedSet) => (Type::SortedSet, |row| Scored::from_order_row(row).member),
+            _ => (Type::List, |row| row.value.clone()),
+        };
+    let mut source = buffer.collection(request.key(1), kind)?;
     if matches!(options.by, Pattern::Constant) {
         if kind != Type::Set {
             let ranks = ranks::part(0..source.len(), options.from, options.offset, options.limit);
@@ -193,10 +198,10 @@ fn sorted_elements(
         options.is_alpha = true;
     }
     let rows = source.all()?;
-    view.allocate(rows.len() * costs::COMPARED_ELEMENT)?;
+    buffer.allocate(rows.len() * costs::COMPARED_ELEMENT)?;
     let mut weighted = Vec::with_capacity(rows.len());
     for element in rows.into_iter().map(|row| decode(&row)) {
-        let value = options.by.look_up(request, view, &element)?;
+        let value = options.by.look_up(request, buffer, &element)?;
         let weight = if options.is_alpha {
             Weight::Text(value)
         } else {
@@ -211,17 +216,17 @@ fn sorted_elements(
     Ok(options.select(weighted.into_iter().map(|(_, element)| element).collect()))
 }
 
-fn sort(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn sort(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let mut options = Options::parse(&request.words)?;
-    let elements = sorted_elements(request, view, &mut options)?;
+    let elements = sorted_elements(request, buffer, &mut options)?;
     let count = elements.len() as u64 * options.get.len() as u64;
-    view.check_read(count)?;
-    view.spend(count, 0)?;
-    view.allocate(count as usize * costs::REPLY_ELEMENT)?;
+    buffer.check_read(count)?;
+    buffer.spend(count, 0)?;
+    buffer.allocate(count as usize * costs::REPLY_ELEMENT)?;
     let mut values = Vec::with_capacity(count as usize);
     for element in &elements {
         for pattern in &options.get {
-            values.push(pattern.look_up(request, view, element)?);
+            values.push(pattern.look_up(request, buffer, element)?);
         }
     }
     let Some(key) = options.destination.map(|at| request.key(at)) else {
@@ -229,11 +234,11 @@ fn sort(request: &Request, view: &mut View) -> Result<Reply, Reply> {
             values.into_iter().map(|value| value.map_or(Reply::Nil, Reply::Bulk)).collect(),
         ));
     };
-    view.check_edited(Type::List, count)?;
-    view.delete(&key);
+    buffer.check_edited(Type::List, count)?;
+    buffer.delete(&key);
     if count > 0 {
         list::extend(
-            &mut view.collection(key, Type::List)?,
+            &mut buffer.collection(key, Type::List)?,
             End::Back,
             values.into_iter().map(Option::unwrap_or_default),
         );

@@ -15,13 +15,13 @@ use haystack_wire::layout::stream::{self, COUNT_MAX, Id, Metadata};
 use haystack_wire::message::rows::{End, Index, Row, Select, Type};
 
 use super::ranks;
+use crate::buffer::{Collection, Need, WriteBuffer, over_limit};
 use crate::context::integer;
 use crate::event_classes::STREAM;
 use crate::family::Access::{Read, ReadWrite, Write};
 use crate::family::Prefetch::{self, Head, Preview, Rows};
 use crate::family::{Definition, Keys, Request, command};
 use crate::protocol::{Limit, OK, Reply, SYNTAX, StreamEntry, echoed, lowercase, wrong_arity};
-use crate::view::{Collection, Need, View, over_limit};
 use group::Member;
 use ids::NewId;
 use trim::Trim;
@@ -35,24 +35,28 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("xgroup", -2, Write, Rows(manage::prefetch), manage::xgroup)
         .with_subcommands(manage::SUBCOMMANDS),
     command("xinfo", -2, Read, Preview, info::xinfo).with_subcommands(info::SUBCOMMANDS),
-    command("xlen", 2, Read, Head, |request, view| ranks::len(request, view, Type::Stream)),
+    command("xlen", 2, Read, Head, |request, buffer| ranks::len(request, buffer, Type::Stream)),
     command("xpending", -3, Read, Rows(pending::prefetch_group), pending::xpending),
-    command("xrange", -4, Read, Preview, |request, view| xrange(request, view, End::Front)),
+    command("xrange", -4, Read, Preview, |request, buffer| xrange(request, buffer, End::Front)),
     command("xread", -4, Read, Head, read::xread).with_keys(Keys::Found(read::keys)),
     command("xreadgroup", -7, ReadWrite, Rows(read::prefetch), read::xreadgroup)
         .with_keys(Keys::Found(read::keys)),
-    command("xrevrange", -4, Read, Preview, |request, view| xrange(request, view, End::Back)),
+    command("xrevrange", -4, Read, Preview, |request, buffer| xrange(request, buffer, End::Back)),
     command("xsetid", -3, Write, Prefetch::End(End::Back), xsetid).notifies(STREAM, "xsetid"),
     command("xtrim", -4, Write, Head, xtrim).notifies(STREAM, "xtrim"),
 ];
 
 /// Opens the stream that the word at this position names.
-fn open<'a>(request: &Request, view: &'a mut View, at: usize) -> Result<Collection<'a>, Reply> {
-    view.collection(request.key(at), Type::Stream)
+fn open<'a>(request: &Request, buffer: &'a mut WriteBuffer, at: usize) -> Result<Collection<'a>, Reply> {
+    buffer.collection(request.key(at), Type::Stream)
 }
 
-fn open_existing<'a>(request: &Request, view: &'a mut View, at: usize) -> Result<Collection<'a>, Reply> {
-    Some(open(request, view, at)?).filter(Collection::exists).ok_or(Reply::error("ERR no such key"))
+fn open_existing<'a>(
+    request: &Request,
+    buffer: &'a mut WriteBuffer,
+    at: usize,
+) -> Result<Collection<'a>, Reply> {
+    Some(open(request, buffer, at)?).filter(Collection::exists).ok_or(Reply::error("ERR no such key"))
 }
 
 /// The number of entries below an ID. `None` stands for an ID above all others. `ahead` entries will be read from there.
@@ -87,12 +91,12 @@ struct Page {
 }
 
 impl Page {
-    const fn new(view: &View) -> Self {
+    const fn new(buffer: &WriteBuffer) -> Self {
         Self {
             bytes: 0,
-            limit: view.limits.result_bytes,
-            room: view.limits.delivered_entries,
-            delivered_bytes: view.limits.delivered_bytes,
+            limit: buffer.limits.result_bytes,
+            room: buffer.limits.delivered_entries,
+            delivered_bytes: buffer.limits.delivered_bytes,
         }
     }
 
@@ -143,7 +147,7 @@ fn help(command: &str, usage: &[&'static str]) -> Reply {
     Reply::Array([title].into_iter().chain(usage.iter().map(|line| Reply::Status((*line).into()))).collect())
 }
 
-fn xadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn xadd(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let mut trim = Trim::default();
     let mut creates = true;
     let mut rest = trim.parse(&request.words[2..])?;
@@ -166,7 +170,7 @@ fn xadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {
             value.len()
         )));
     }
-    let mut stream = open(request, view, 1)?;
+    let mut stream = open(request, buffer, 1)?;
     if !creates && !stream.exists() {
         return Ok(Reply::Nil);
     }
@@ -183,17 +187,17 @@ fn xadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {
             .encode(),
     );
     let events = [(STREAM, "xadd"), (STREAM, "xtrim")];
-    view.report(&request.keys[0], if trimmed > 0 { &events } else { &events[..1] });
+    buffer.report(&request.keys[0], if trimmed > 0 { &events } else { &events[..1] });
     Ok(id_reply(id))
 }
 
-fn xtrim(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn xtrim(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let mut trim = Trim::default();
     if !trim.parse(&request.words[2..])?.is_empty() {
         return Err(SYNTAX);
     }
     trim.check(true)?;
-    trim.apply(&mut open(request, view, 1)?, None).map(Reply::count)
+    trim.apply(&mut open(request, buffer, 1)?, None).map(Reply::count)
 }
 
 fn prefetch_entries(words: &[Bytes], need: &mut Need) {
@@ -202,8 +206,8 @@ fn prefetch_entries(words: &[Bytes], need: &mut Need) {
     }
 }
 
-fn xdel(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let mut stream = open(request, view, 1)?;
+fn xdel(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let mut stream = open(request, buffer, 1)?;
     if !stream.exists() {
         return Ok(Reply::Integer(0));
     }
@@ -223,7 +227,7 @@ fn xdel(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 /// `XRANGE` from the front, and `XREVRANGE` from the back.
-fn xrange(request: &Request, view: &mut View, from: End) -> Result<Reply, Reply> {
+fn xrange(request: &Request, buffer: &mut WriteBuffer, from: End) -> Result<Reply, Reply> {
     let (low, high) = if from == End::Front { (2, 3) } else { (3, 2) };
     let low = ids::parse_bound(&request.words[low], End::Front)?;
     let high = ids::parse_bound(&request.words[high], End::Back)?;
@@ -236,8 +240,8 @@ fn xrange(request: &Request, view: &mut View, from: End) -> Result<Reply, Reply>
             _ => return Err(SYNTAX),
         }
     }
-    let mut page = Page::new(view);
-    let mut stream = open(request, view, 1)?;
+    let mut page = Page::new(buffer);
+    let mut stream = open(request, buffer, 1)?;
     if count == 0 && stream.exists() {
         return Ok(Reply::NilArray);
     }
@@ -249,7 +253,7 @@ fn xrange(request: &Request, view: &mut View, from: End) -> Result<Reply, Reply>
     page.entries(&rows).map(Reply::Array)
 }
 
-fn xsetid(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn xsetid(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let too_small = |what: &str, bound: &str| {
         Err(Reply::error(format!("ERR The {what} specified in XSETID is smaller than {bound}")))
     };
@@ -269,7 +273,7 @@ fn xsetid(request: &Request, view: &mut View) -> Result<Reply, Reply> {
             return too_small("ID", "the provided max_deleted_entry_id");
         }
     }
-    let mut stream = open_existing(request, view, 1)?;
+    let mut stream = open_existing(request, buffer, 1)?;
     let old = Metadata::decode(stream.metadata());
     if last_id < old.max_deleted_id {
         return too_small("ID", "current max_deleted_entry_id");

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use haystack_wire::message::data::{Expiry, parse_number};
 
 use super::expiry::{Time, TtlOption, persist};
+use crate::buffer::{Need, WriteBuffer};
 use crate::context::integer;
 use crate::event_classes::STRING;
 use crate::family::Access::{Read, ReadWrite, Write};
@@ -14,7 +15,6 @@ use crate::family::{Arguments, Definition, Keys, LENGTH, Request, command, nativ
 use crate::float::Float;
 use crate::native::{Change, Native, Output, When};
 use crate::protocol::{Reply, SYNTAX, lowercase, wrong_arity};
-use crate::view::{Need, View};
 
 const NEVER: Option<Expiry> = Some(Expiry::Never);
 
@@ -139,8 +139,8 @@ fn getex(args: &Arguments<'_>) -> Result<Native, Reply> {
     })
 }
 
-fn strlen(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Ok(Reply::count(view.string_len(&request.keys[0])?.unwrap_or(0)))
+fn strlen(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    Ok(Reply::count(buffer.string_len(&request.keys[0])?.unwrap_or(0)))
 }
 
 fn select_range(words: &[Bytes], need: &mut Need) {
@@ -149,10 +149,10 @@ fn select_range(words: &[Bytes], need: &mut Need) {
     }
 }
 
-fn getrange(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn getrange(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let offsets = [request.integer(2)?, request.integer(3)?];
-    let len = view.string_len(&request.keys[0])?.unwrap_or(0);
-    view.substring(&request.keys[0], substring(len, offsets), 0).map(Reply::Bulk)
+    let len = buffer.string_len(&request.keys[0])?.unwrap_or(0);
+    buffer.substring(&request.keys[0], substring(len, offsets), 0).map(Reply::Bulk)
 }
 
 /// The bytes of a string of this length between two inclusive offsets, which count from the end if negative.
@@ -176,29 +176,34 @@ fn decrby(args: &Arguments<'_>) -> Result<Native, Reply> {
     Ok(increment(args, by))
 }
 
-fn incrbyfloat(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let old = Float::parse(view.string(&request.keys[0])?.as_deref().unwrap_or(b"0"))?;
+fn incrbyfloat(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let old = Float::parse(buffer.string(&request.keys[0])?.as_deref().unwrap_or(b"0"))?;
     let sum = Bytes::from(old.add(Float::parse(&request.words[2])?)?);
-    view.put(&request.keys[0], sum.clone(), Expiry::Keep).map(|()| Reply::Bulk(sum))
+    buffer.put(&request.keys[0], sum.clone(), Expiry::Keep).map(|()| Reply::Bulk(sum))
 }
 
-fn append(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    splice(request, view, None, &request.words[2])
+fn append(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    splice(request, buffer, None, &request.words[2])
 }
 
-fn setrange(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+fn setrange(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let offset = request.integer(2)?.try_into().map_err(|_| Reply::error("ERR offset is out of range"))?;
-    splice(request, view, Some(offset), &request.words[3])
+    splice(request, buffer, Some(offset), &request.words[3])
 }
 
 /// Overwrites part of a value or appends to it, and replies with the new length.
-fn splice(request: &Request, view: &mut View, offset: Option<usize>, part: &Bytes) -> Result<Reply, Reply> {
-    let len = view.string_len(&request.keys[0])?.unwrap_or(0);
+fn splice(
+    request: &Request,
+    buffer: &mut WriteBuffer,
+    offset: Option<usize>,
+    part: &Bytes,
+) -> Result<Reply, Reply> {
+    let len = buffer.string_len(&request.keys[0])?.unwrap_or(0);
     if offset.is_some() && part.is_empty() {
         return Ok(Reply::count(len));
     }
     let start = offset.unwrap_or(len);
     let end = start.saturating_add(part.len());
     request.context.check_value(end)?;
-    view.patch(&request.keys[0], start, part.clone()).map(|()| Reply::count(end.max(len)))
+    buffer.patch(&request.keys[0], start, part.clone()).map(|()| Reply::count(end.max(len)))
 }

@@ -1,4 +1,4 @@
-//! The commands on partial views. The end-to-end tests compare their options and errors with Redis.
+//! The commands on write buffers. The end-to-end tests compare their options and errors with Redis.
 
 mod costs;
 mod geo;
@@ -36,7 +36,7 @@ fn filled(len: usize) -> Server {
 }
 
 #[test]
-fn random_batches_on_partial_views_match_a_plain_model() {
+fn random_batches_on_write_buffers_match_a_plain_model() {
     for seed in 0..scaled(120) {
         let mut rng = Rng::from_u64(seed);
         let mut server = Server::default();

@@ -1,7 +1,7 @@
 //! The memory that is reserved for one interpreter.
 //!
 //! A quarter of an *allowance* is for the frame that the daemon sends or receives. The rest is for the process: Lua's
-//! heap, the view, the replies of `redis.call` and the libraries' buffers. The kernel enforces that part as
+//! heap, the write buffer, the replies of `redis.call` and the libraries' buffers. The kernel enforces that part as
 //! `RLIMIT_DATA`, so the process's allocator maps memory only on demand. A process that exceeds the limit ends, and its
 //! scripts run again with more.
 //!

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::buffer::{Needs, Supply, WriteBuffer};
 use crate::op::Op;
 use crate::protocol::Reply;
-use crate::view::{Needs, Supply, View};
 
 /// The data for which a script is suspended.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,52 +31,52 @@ pub struct Quota {
     pub demands: u32,
 }
 
-fn attempt(op: &Op, view: &mut View) -> Reply {
+fn attempt(op: &Op, buffer: &mut WriteBuffer) -> Reply {
     let mut ready = Ok(());
     op.for_each_key(|key, needs_value| {
         let required =
-            if op.allows_parts() { view.require_parts(key) } else { view.require(key, needs_value) };
+            if op.allows_parts() { buffer.require_parts(key) } else { buffer.require(key, needs_value) };
         if let Err(error) = required {
             ready = Err(error);
         }
     });
-    ready.err().unwrap_or_else(|| op.execute(view))
+    ready.err().unwrap_or_else(|| op.execute(buffer))
 }
 
-/// What a command would miss of the keys that a view lacks.
-fn lacking(op: &Op, view: &View) -> Needs {
+/// What a command would miss of the keys that a write buffer lacks.
+fn lacking(op: &Op, buffer: &WriteBuffer) -> Needs {
     let mut is_lacking = false;
-    let mut empty = View::new(view.limits);
-    op.for_each_key(|key, _| is_lacking |= view.lacks(key));
+    let mut empty = WriteBuffer::new(buffer.limits);
+    op.for_each_key(|key, _| is_lacking |= buffer.lacks(key));
     if is_lacking {
         attempt(op, &mut empty);
-        empty.misses.needs.retain(|key, _| view.lacks(key));
+        empty.misses.needs.retain(|key, _| buffer.lacks(key));
     }
     empty.misses.needs
 }
 
 impl Quota {
-    /// Runs a command. Whatever it needs and does not get on demand is left in the view's misses.
-    pub(super) fn execute(&mut self, op: &Op, view: &mut View, supplier: &Supplier) -> Reply {
+    /// Runs a command. Whatever it needs and does not get on demand is left in the buffer's misses.
+    pub(super) fn execute(&mut self, op: &Op, buffer: &mut WriteBuffer, supplier: &Supplier) -> Reply {
         if self.demands == 0 {
-            return attempt(op, view);
+            return attempt(op, buffer);
         }
         // A write cannot be undone, so its keys are read before it runs.
         if op.writes() {
-            self.read(view, &lacking(op, view), supplier);
+            self.read(buffer, &lacking(op, buffer), supplier);
         }
-        view.run_supplied(|view| attempt(op, view), |view, needs| self.read(view, needs, supplier))
+        buffer.run_supplied(|buffer| attempt(op, buffer), |buffer, needs| self.read(buffer, needs, supplier))
     }
 
-    /// Returns whether data was added to the view.
-    fn read(&mut self, view: &mut View, needs: &Needs, supplier: &Supplier) -> bool {
-        if self.demands == 0 || needs.is_empty() || !view.can_take(needs) {
+    /// Returns whether data was added to the buffer.
+    fn read(&mut self, buffer: &mut WriteBuffer, needs: &Needs, supplier: &Supplier) -> bool {
+        if self.demands == 0 || needs.is_empty() || !buffer.can_take(needs) {
             return false;
         }
         let supply = supplier(Demand { job: self.job, script: self.script, needs: needs.clone() });
         let is_supplied = !supply.is_empty();
         self.demands = if is_supplied { self.demands - 1 } else { 0 };
-        view.take_supply(supply);
+        buffer.take_supply(supply);
         is_supplied
     }
 }

@@ -66,8 +66,8 @@ impl Sources {
 mod tests {
     use super::super::tests::call;
     use super::*;
+    use crate::buffer::WriteBuffer;
     use crate::script::Call;
-    use crate::view::View;
 
     #[test]
     fn every_call_gets_its_source_and_a_kept_one_travels_once() {
@@ -76,7 +76,7 @@ mod tests {
             let sources = numbers.iter().map(|number| Bytes::from(vec![*number; len]));
             let calls = sources.map(|source| Call { hash: Hash::of(&source), source, ..call(0) });
             let mut batch = Batch::default();
-            batch.add(&View::default(), std::iter::empty(), calls);
+            batch.add(&WriteBuffer::default(), std::iter::empty(), calls);
             let all = batch.sources.clone();
             let list = driver.omit_from(&mut batch);
             driver.note_sent(list);

@@ -38,10 +38,10 @@ mod unacked;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_commands::buffer::{Needs, Supply, Uses};
 use haystack_commands::limits::Limits;
 use haystack_commands::protocol::{Limit, LimitError};
 use haystack_commands::script::Allowance;
-use haystack_commands::view::{Needs, Supply, Uses};
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;

@@ -1,9 +1,9 @@
 //! The commits in flight on which later jobs may build (docs/internals/redis.md#pipelined-commits).
 //!
 //! A job starts as soon as the previous job on its keys, its *predecessor*, has sent its commit. It reads the applied
-//! state, and lays the predecessor's writes over it (`daemon/commands/src/view/overlay.rs`). Lengths and ranks stay exact,
-//! because a view knows whether each changed row existed. The replicas fail the commit unless its predecessors have
-//! applied (`daemon/store/src/machine/pipelining.rs`).
+//! state, and lays the predecessor's writes over it (`daemon/commands/src/buffer/overlay.rs`). Lengths and ranks stay
+//! exact, because a write buffer knows whether each changed row existed. The replicas fail the commit unless its
+//! predecessors have applied (`daemon/store/src/machine/pipelining.rs`).
 //!
 //! ```text
 //! job 1   read  evaluate  commit ------------------> applied  replies
@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use haystack_client_core::{Client, OpId};
-use haystack_commands::view::View;
+use haystack_commands::buffer::WriteBuffer;
 use haystack_instrument::mutated;
 use haystack_wire::ids::{SessionId, Version};
 use haystack_wire::message::data::UNCOMMITTED;
@@ -50,7 +50,7 @@ struct Commit {
     op: OpId,
     number: Option<(SessionId, u64)>,
     /// The job's writes.
-    view: View,
+    buffer: WriteBuffer,
     successors: BTreeSet<u64>,
     /// The named units that are completed if the commit succeeds.
     completes: Vec<Name>,
@@ -80,25 +80,25 @@ impl CommitPipeline {
         &mut self,
         client: &Client,
         (job, op): (u64, OpId),
-        (view, completes): (View, Vec<Name>),
+        (buffer, completes): (WriteBuffer, Vec<Name>),
         read: impl Fn(&Bytes) -> Option<Version>,
     ) {
-        for key in view.written_keys() {
+        for key in buffer.written_keys() {
             // The entry may outlive the request that has the key.
             self.writers.entry(Bytes::copy_from_slice(key)).or_default().push((job, read(key)));
         }
         self.completions.extend(completes.iter().map(|name| (*name, job)));
         self.commits.insert(
             job,
-            Commit { op, number: client.number(op), view, successors: BTreeSet::new(), completes },
+            Commit { op, number: client.number(op), buffer, successors: BTreeSet::new(), completes },
         );
     }
 
-    /// Ends a commit, and returns its view. See [`News::version`].
-    pub(super) fn remove(&mut self, job: u64, version: Option<Version>) -> Option<View> {
-        let Commit { view, successors, completes, .. } = self.commits.swap_remove(&job)?;
+    /// Ends a commit, and returns its buffer. See [`News::version`].
+    pub(super) fn remove(&mut self, job: u64, version: Option<Version>) -> Option<WriteBuffer> {
+        let Commit { buffer, successors, completes, .. } = self.commits.swap_remove(&job)?;
         completes.iter().for_each(|name| _ = self.completions.swap_remove(name));
-        for key in view.written_keys() {
+        for key in buffer.written_keys() {
             let Some(writers) = self.writers.get_mut(key) else { continue };
             writers.retain(|(writer, _)| *writer != job);
             // After a failure, no read has the version of the successors, so nothing more builds on them.
@@ -110,7 +110,7 @@ impl CommitPipeline {
             }
         }
         self.news.extend(successors.into_iter().map(|it| News { job: it, predecessor: job, version }));
-        Some(view)
+        Some(buffer)
     }
 
     /// Whether a commit in flight completes this unit.
@@ -136,7 +136,7 @@ impl CommitPipeline {
     /// Whether the keys of a job's commit have room for another, if it is in the pipeline.
     pub(super) fn has_room_after(&self, job: u64) -> Option<bool> {
         let has_room = |key| self.writers.get(key).is_none_or(|all| all.len() < PIPELINE_DEPTH_MAX);
-        self.commits.get(&job).map(|commit| commit.view.written_keys().all(has_room))
+        self.commits.get(&job).map(|commit| commit.buffer.written_keys().all(has_room))
     }
 
     /// How a successor's commit refers to a job's commit, once that has a number.
@@ -149,7 +149,7 @@ impl CommitPipeline {
     pub(super) fn widen(&self, key: &Bytes, Selection { select, ahead, .. }: &mut Selection) {
         let Some(writers) = self.writers.get(key) else { return };
         let churn = |index| {
-            let all = writers.iter().map(|(job, _)| self.commits[job].view.churn(key, index));
+            let all = writers.iter().map(|(job, _)| self.commits[job].buffer.churn(key, index));
             all.fold([0; 2], |[added, removed], it| [added + it[0], removed + it[1]])
         };
         match select {
@@ -180,7 +180,7 @@ impl CommitPipeline {
     ) -> Option<u64> {
         for (job, read) in self.writers.get(key)? {
             if *read == seen.version() || mutated!(backend, PipeliningMixesVersions) {
-                seen.lay_over(*job, &self.commits[job].view, key);
+                seen.lay_over(*job, &self.commits[job].buffer, key);
             }
         }
         let writer = seen.writer?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
-use haystack_commands::view::{Entry, Needs, Sparse, Stored, View};
+use haystack_commands::buffer::{Entry, Needs, Sparse, Stored, WriteBuffer};
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::message::data::{Item, Observed, Response, Wanted};
@@ -74,11 +74,11 @@ impl Seen {
         self.version() == version && (version.is_some() || self.unset_from <= at)
     }
 
-    /// Moves on to the state that the commit of a job's view gives the key.
-    pub(super) fn lay_over(&mut self, job: u64, view: &View, key: &Bytes) {
+    /// Moves on to the state that the commit of a job's write buffer gives the key.
+    pub(super) fn lay_over(&mut self, job: u64, buffer: &WriteBuffer, key: &Bytes) {
         let stored = self.collection.take().map(Arc::unwrap_or_clone);
         self.sparse = None;
-        if let Some((entry, stored)) = view.lay_over(key, self.item.take().map(Entry::from), stored) {
+        if let Some((entry, stored)) = buffer.lay_over(key, self.item.take().map(Entry::from), stored) {
             let Entry { value, ttl_ms, date, .. } = entry;
             self.item = Some(Item { value, version: placeholder(job), ttl_ms, date });
             self.collection = stored.map(Arc::new);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_commands::blocking::Attempt;
+use haystack_commands::buffer::Need;
 use haystack_commands::event_classes::EventClasses;
 use haystack_commands::locked::Locked;
 use haystack_commands::native::{Native, Plan};
@@ -14,7 +15,6 @@ use haystack_commands::op::Op;
 use haystack_commands::protocol::{Limit, LimitError, Reply};
 use haystack_commands::pubsub::{Publication, add_post, mailbox, posting_database};
 use haystack_commands::script::Call;
-use haystack_commands::view::Need;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, LogIndex, Version};

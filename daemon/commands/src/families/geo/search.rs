@@ -10,11 +10,11 @@ use haystack_wire::message::rows::{End, Index, Row, Select, Type};
 use super::query::{self, Options, Order};
 use super::shape::Shape;
 use super::{cell, nearest, position};
+use crate::buffer::{Collection, Need, WriteBuffer, costs};
 use crate::families::ranks;
 use crate::families::sorted_set::members;
 use crate::family::Request;
 use crate::protocol::{Reply, SYNTAX, echoed};
-use crate::view::{Collection, Need, View, costs};
 
 /// With `ANY`, a search reads at least this many members at first, and then ever more.
 const FIRST_WINDOW_ROWS: u64 = 32;
@@ -67,8 +67,8 @@ fn read_next(
 }
 
 /// The first `limit` members within the shape, in the order of its cells.
-fn find(view: &mut View, key: &Bytes, shape: &Shape, limit: u64) -> Result<Vec<Match>, Reply> {
-    let mut ranges = candidates(&mut view.collection(key.clone(), Type::SortedSet)?, shape)?;
+fn find(buffer: &mut WriteBuffer, key: &Bytes, shape: &Shape, limit: u64) -> Result<Vec<Match>, Reply> {
+    let mut ranges = candidates(&mut buffer.collection(key.clone(), Type::SortedSet)?, shape)?;
     let total: u64 = ranges.iter().map(ranks::count).sum();
     let mut matches = Vec::new();
     let mut read = 0;
@@ -76,11 +76,11 @@ fn find(view: &mut View, key: &Bytes, shape: &Shape, limit: u64) -> Result<Vec<M
     while read < total && (matches.len() as u64) < limit {
         // Refuse only if the search cannot end within the limit on rows.
         let least = (limit - matches.len() as u64).min(total - read);
-        view.check_read(read + least)?;
-        let count = window.min(total.min(view.limits.read_rows) - read);
-        let rows = read_next(&mut view.collection(key.clone(), Type::SortedSet)?, &mut ranges, count)?;
-        view.allocate(count as usize * costs::COMPARED_ELEMENT)?;
-        view.spend(0, count * shape.tested_bytes())?;
+        buffer.check_read(read + least)?;
+        let count = window.min(total.min(buffer.limits.read_rows) - read);
+        let rows = read_next(&mut buffer.collection(key.clone(), Type::SortedSet)?, &mut ranges, count)?;
+        buffer.allocate(count as usize * costs::COMPARED_ELEMENT)?;
+        buffer.spend(0, count * shape.tested_bytes())?;
         let within = rows.iter().flatten().map(Scored::from_order_row).filter_map(|scored| {
             shape.distance_within(cell::position(scored.score)).map(|meters| Match { scored, meters })
         });
@@ -104,15 +104,15 @@ fn describe(Match { scored, meters }: Match, shape: &Shape, options: &Options) -
     Reply::Array(std::iter::once(member).chain(details.into_iter().flatten()).collect())
 }
 
-pub(super) fn search(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+pub(super) fn search(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let key = request.key(query::source(&request.words));
-    let mut set = view.collection(key.clone(), Type::SortedSet)?;
+    let mut set = buffer.collection(key.clone(), Type::SortedSet)?;
     let (shape, options) = query::parse(&request.words, &mut |member| match position(&mut set, member) {
         None if set.exists() => Err(Reply::error(format!("ERR member {} does not exist", echoed(member)))),
         found => Ok(found),
     })?;
     let count = options.count.unwrap_or(u64::MAX);
-    let mut matches = find(view, &key, &shape, if options.is_any { count } else { u64::MAX })?;
+    let mut matches = find(buffer, &key, &shape, if options.is_any { count } else { u64::MAX })?;
     if let Some(order) = options.order {
         let sign = if order == Order::NearestFirst { 1.0 } else { -1.0 };
         nearest::keep_lowest(&mut matches, count as usize, |found| sign * found.meters);
@@ -122,10 +122,10 @@ pub(super) fn search(request: &Request, view: &mut View) -> Result<Reply, Reply>
             true => Scored { score: meters / shape.unit.meters, ..scored },
             false => scored,
         });
-        return members::store(view, request.key(at), stored.collect());
+        return members::store(buffer, request.key(at), stored.collect());
     }
     // A member, its three details and two coordinates are the most that one result holds.
     let nested = if options.has_details() { 6 } else { 0 };
-    view.allocate(matches.len() * nested * costs::REPLY_ELEMENT)?;
+    buffer.allocate(matches.len() * nested * costs::REPLY_ELEMENT)?;
     Ok(Reply::Array(matches.into_iter().map(|found| describe(found, &shape, &options)).collect()))
 }

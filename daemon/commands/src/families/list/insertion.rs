@@ -7,9 +7,9 @@ use bytes::Bytes;
 use haystack_wire::layout::list::Pushes;
 use haystack_wire::message::rows::{End, Index, Row, SUBKEY_BYTES_MAX};
 
+use crate::buffer::{Collection, row_bytes};
 use crate::families::ranks::{LARGE_READ_BYTES, REWRITTEN_BYTES_MAX};
 use crate::protocol::{Limit, Reply};
-use crate::view::{Collection, row_bytes};
 
 const DIGIT_BYTES: usize = size_of::<u64>();
 /// The distance between the elements of a run of insertions. Halving the gap instead would use up a digit in 64 steps.

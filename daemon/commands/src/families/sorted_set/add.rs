@@ -6,11 +6,11 @@ use haystack_wire::layout::sorted_set::{Scored, score_of};
 use haystack_wire::message::rows::Index;
 
 use super::members;
+use crate::buffer::WriteBuffer;
 use crate::event_classes::SORTED_SET;
 use crate::family::Request;
 use crate::float::parse_double;
 use crate::protocol::{Reply, SYNTAX, lowercase};
-use crate::view::View;
 
 /// The options of `ZADD`, by their names in Redis.
 #[derive(Default)]
@@ -64,21 +64,21 @@ impl Flags {
     }
 }
 
-fn add(request: &Request, view: &mut View, mut flags: Flags) -> Result<Reply, Reply> {
+fn add(request: &Request, buffer: &mut WriteBuffer, mut flags: Flags) -> Result<Reply, Reply> {
     let pairs = flags.parse(&request.words[2..])?;
     let scores: Option<Vec<f64>> = pairs.iter().map(|[score, _]| parse_double(score)).collect();
     let scores = scores.ok_or(Reply::error("ERR value is not a valid float"))?;
-    put_all(request, view, &flags, pairs.iter().map(|[_, member]| member).zip(scores))
+    put_all(request, buffer, &flags, pairs.iter().map(|[_, member]| member).zip(scores))
 }
 
 /// Gives members of the request's first key these scores, as far as the flags allow, and replies as `ZADD` does.
 pub(in crate::families) fn put_all<'a>(
     request: &Request,
-    view: &mut View,
+    buffer: &mut WriteBuffer,
     flags: &Flags,
     scores: impl Iterator<Item = (&'a Bytes, f64)>,
 ) -> Result<Reply, Reply> {
-    let mut set = members::open(request, view)?;
+    let mut set = members::open(request, buffer)?;
     let mut count = 0;
     let mut new = None;
     for (member, given) in scores {
@@ -91,14 +91,14 @@ pub(in crate::families) fn put_all<'a>(
             count += i64::from(flags.ch || old.is_none());
         }
     }
-    view.report(&request.keys[0], &[(SORTED_SET, if flags.incr { "zincr" } else { "zadd" })]);
+    buffer.report(&request.keys[0], &[(SORTED_SET, if flags.incr { "zincr" } else { "zadd" })]);
     Ok(if flags.incr { new.map_or(Reply::Nil, Reply::Double) } else { Reply::Integer(count) })
 }
 
-pub(super) fn zadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    add(request, view, Flags::default())
+pub(super) fn zadd(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    add(request, buffer, Flags::default())
 }
 
-pub(super) fn zincrby(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    add(request, view, Flags { incr: true, ..Flags::default() })
+pub(super) fn zincrby(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    add(request, buffer, Flags { incr: true, ..Flags::default() })
 }

@@ -5,12 +5,15 @@ use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::{Scored, score_of, sortable};
 use haystack_wire::message::rows::{Index, Row, Type};
 
+use crate::buffer::{Collection, WriteBuffer};
 use crate::family::Request;
 use crate::protocol::Reply;
-use crate::view::{Collection, View};
 
-pub(in crate::families) fn open<'a>(request: &Request, view: &'a mut View) -> Result<Collection<'a>, Reply> {
-    view.collection(request.key(1), Type::SortedSet)
+pub(in crate::families) fn open<'a>(
+    request: &Request,
+    buffer: &'a mut WriteBuffer,
+) -> Result<Collection<'a>, Reply> {
+    buffer.collection(request.key(1), Type::SortedSet)
 }
 
 pub(in crate::families) fn score(set: &mut Collection<'_>, member: &[u8]) -> Option<f64> {
@@ -37,10 +40,14 @@ pub(super) fn remove(set: &mut Collection<'_>, member: &Bytes) -> bool {
 }
 
 /// Replaces a key with a sorted set of these distinct members, and replies with their number.
-pub(in crate::families) fn store(view: &mut View, key: Bytes, members: Vec<Scored>) -> Result<Reply, Reply> {
-    view.check_edited(Type::SortedSet, members.len() as u64)?;
-    view.delete(&key);
-    let mut set = view.collection(key, Type::SortedSet)?;
+pub(in crate::families) fn store(
+    buffer: &mut WriteBuffer,
+    key: Bytes,
+    members: Vec<Scored>,
+) -> Result<Reply, Reply> {
+    buffer.check_edited(Type::SortedSet, members.len() as u64)?;
+    buffer.delete(&key);
+    let mut set = buffer.collection(key, Type::SortedSet)?;
     members.into_iter().for_each(|scored| put(&mut set, names::subkey(&scored.member), None, scored));
     Ok(Reply::count(set.len()))
 }

@@ -7,12 +7,12 @@ use haystack_wire::layout::sorted_set::{Scored, sortable};
 use haystack_wire::message::rows::{End, Index, Type};
 
 use super::members::{self, open};
+use crate::buffer::{Collection, WriteBuffer};
 use crate::context::integer;
 use crate::families::ranks;
 use crate::family::Request;
 use crate::float::parse_double_leniently;
 use crate::protocol::{Reply, SYNTAX, lowercase};
-use crate::view::{Collection, View};
 
 /// The rows that are read together with the rank of a range's start. This saves a pass if the range is short.
 const AHEAD_ROWS: u32 = 16;
@@ -197,31 +197,31 @@ impl Query {
     }
 }
 
-pub(super) fn zrange(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Query::parse(&request.words[2..], None, false)?.answer(&mut open(request, view)?)
+pub(super) fn zrange(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    Query::parse(&request.words[2..], None, false)?.answer(&mut open(request, buffer)?)
 }
 
-pub(super) fn list(request: &Request, view: &mut View, by: By, from: End) -> Result<Reply, Reply> {
-    Query::parse(&request.words[2..], Some((by, from)), false)?.answer(&mut open(request, view)?)
+pub(super) fn list(request: &Request, buffer: &mut WriteBuffer, by: By, from: End) -> Result<Reply, Reply> {
+    Query::parse(&request.words[2..], Some((by, from)), false)?.answer(&mut open(request, buffer)?)
 }
 
-pub(super) fn zrangestore(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+pub(super) fn zrangestore(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let query = Query::parse(&request.words[3..], None, true)?;
-    let mut source = view.collection(request.key(2), Type::SortedSet)?;
+    let mut source = buffer.collection(request.key(2), Type::SortedSet)?;
     let ranks = query.ranks(&mut source)?;
     source.check_edited(ranks::count(&ranks))?;
     let rows = source.range(Index::Order, ranks)?;
-    members::store(view, request.key(1), rows.iter().map(Scored::from_order_row).collect())
+    members::store(buffer, request.key(1), rows.iter().map(Scored::from_order_row).collect())
 }
 
-pub(super) fn count(request: &Request, view: &mut View, by: By) -> Result<Reply, Reply> {
+pub(super) fn count(request: &Request, buffer: &mut WriteBuffer, by: By) -> Result<Reply, Reply> {
     let bounds = Bounds::parse(&request.words[2..], by, End::Front)?;
-    Ok(Reply::count(ranks::count(&bounds.ranks(&mut open(request, view)?, 0)?)))
+    Ok(Reply::count(ranks::count(&bounds.ranks(&mut open(request, buffer)?, 0)?)))
 }
 
-pub(super) fn remove(request: &Request, view: &mut View, by: By) -> Result<Reply, Reply> {
+pub(super) fn remove(request: &Request, buffer: &mut WriteBuffer, by: By) -> Result<Reply, Reply> {
     let bounds = Bounds::parse(&request.words[2..], by, End::Front)?;
-    let mut set = open(request, view)?;
+    let mut set = open(request, buffer)?;
     let removed = bounds.ranks(&mut set, AHEAD_ROWS)?;
     let count = ranks::count(&removed);
     let kept = [0..removed.start, removed.end..set.len()];

@@ -8,9 +8,9 @@ use haystack_wire::message::rows::{End, Index};
 
 use super::group::{self, Member, gather};
 use super::{Page, id_reply, ids, open, rank};
+use crate::buffer::{Collection, Need, WriteBuffer};
 use crate::family::Request;
 use crate::protocol::{Reply, SYNTAX, echoed, lowercase};
-use crate::view::{Collection, Need, View};
 
 const DEFAULT_COUNT: u64 = 100;
 /// `XAUTOCLAIM` examines this many pending entries for each one that it may claim.
@@ -117,10 +117,10 @@ fn read_entries(
     gather(wanted.map_while(|it| (!it.1 || page.admits(member)).then(|| terms.entry(stream, page, it))))
 }
 
-pub(super) fn xclaim(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+pub(super) fn xclaim(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let words = &request.words;
-    let mut page = Page::new(view);
-    let stream = &mut open(request, view, 1)?;
+    let mut page = Page::new(buffer);
+    let stream = &mut open(request, buffer, 1)?;
     let mut group = find(request, stream)?;
     let mut terms = Terms::parse(request, "XCLAIM")?;
     let ids = Vec::from_iter(words[5..].iter().map_while(|word| ids::parse(word).ok()));
@@ -146,13 +146,13 @@ pub(super) fn xclaim(request: &Request, view: &mut View) -> Result<Reply, Reply>
         stream.replace(Index::Names, group.row());
     }
     let events = member.save(stream);
-    view.report(&request.keys[0], events);
+    buffer.report(&request.keys[0], events);
     Ok(Reply::Array(claimed))
 }
 
-pub(super) fn xautoclaim(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+pub(super) fn xautoclaim(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let words = &request.words;
-    let mut page = Page::new(view);
+    let mut page = Page::new(buffer);
     let mut terms = Terms::parse(request, "XAUTOCLAIM")?;
     let first = ids::parse_bound(&words[5], End::Front)?;
     let mut count = DEFAULT_COUNT;
@@ -168,7 +168,7 @@ pub(super) fn xautoclaim(request: &Request, view: &mut View) -> Result<Reply, Re
             _ => return Err(SYNTAX),
         }
     }
-    let stream = &mut open(request, view, 1)?;
+    let stream = &mut open(request, buffer, 1)?;
     let group = find(request, stream)?;
     let mut member = Member::open(stream, &group, &words[3], terms.now_ms)?;
     let count = count.min(page.room);
@@ -206,7 +206,7 @@ pub(super) fn xautoclaim(request: &Request, view: &mut View) -> Result<Reply, Re
         }
     }
     let events = member.save(stream);
-    view.report(&request.keys[0], events);
+    buffer.report(&request.keys[0], events);
     let cursor = id_reply(pending.get(passed).map(|next| next.id).unwrap_or_default());
     Ok(Reply::Array(vec![cursor, Reply::Array(claimed), Reply::Array(lost)]))
 }

@@ -10,9 +10,9 @@ use haystack_wire::layout::stream::groups::{Consumer, Group, NAME_BYTES_MAX, Pen
 use haystack_wire::message::rows::{Index, Row, Select};
 
 use super::ids;
+use crate::buffer::{Collection, Need};
 use crate::event_classes::{Event, STREAM};
 use crate::protocol::{Limit, Reply, echoed};
-use crate::view::{Collection, Need};
 
 pub(super) const CONSUMER_CREATED: Event = (STREAM, "xgroup-createconsumer");
 /// An attempt that gets no entry is recorded only this long after the consumer's last one, since that costs a commit.

@@ -9,10 +9,10 @@ use super::group::{self, gather};
 use super::lag::Counters;
 use super::pending::Filter;
 use super::{Page, bad_options, entry_reply, help, id_reply, last_row, open_existing, trim};
+use crate::buffer::{Collection, WriteBuffer};
 use crate::context::integer;
 use crate::family::Request;
 use crate::protocol::{Reply, lowercase, unknown_subcommand};
-use crate::view::{Collection, View};
 
 /// The number of entries that `XINFO STREAM key FULL` returns by default.
 const DEFAULT_COUNT: u64 = 10;
@@ -20,14 +20,14 @@ pub(super) const SUBCOMMANDS: &[(&str, i32)] =
     &[("consumers", 4), ("groups", 3), ("help", 2), ("stream", -3)];
 const USAGE: &[&str] = &["CONSUMERS <key> <group>", "GROUPS <key>", "STREAM <key> [FULL [COUNT <count>]]"];
 
-pub(super) fn xinfo(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+pub(super) fn xinfo(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let words = &request.words;
-    let page = Page::new(view);
+    let page = Page::new(buffer);
     match (&*lowercase(&words[1]), &words[2..]) {
-        (b"stream", [_, ..]) => describe(&mut open_existing(request, view, 2)?, parse_full(words)?, page),
-        (b"groups", [_]) => each_group(&mut open_existing(request, view, 2)?, summarize_group),
+        (b"stream", [_, ..]) => describe(&mut open_existing(request, buffer, 2)?, parse_full(words)?, page),
+        (b"groups", [_]) => each_group(&mut open_existing(request, buffer, 2)?, summarize_group),
         (b"consumers", [key, name]) => {
-            let stream = &mut open_existing(request, view, 2)?;
+            let stream = &mut open_existing(request, buffer, 2)?;
             let group = group::find(stream, name)?.ok_or_else(|| group::no_group(key, name))?;
             let consumers = group::consumers(stream, &group)?.into_iter();
             gather(consumers.map(|it| summarize_consumer(stream, it, request.context.unix_ms)))

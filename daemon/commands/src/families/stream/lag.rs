@@ -5,8 +5,8 @@ use haystack_wire::layout::stream::groups::Group;
 use haystack_wire::layout::stream::{COUNT_MAX, Id, Metadata};
 
 use super::{ids, rank};
+use crate::buffer::Collection;
 use crate::protocol::Reply;
-use crate::view::Collection;
 
 /// What a stream knows about the entries that it has lost.
 pub(super) struct Counters {

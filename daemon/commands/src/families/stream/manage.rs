@@ -7,11 +7,11 @@ use haystack_wire::message::rows::Index;
 
 use super::group::{self, CONSUMER_CREATED};
 use super::{bad_options, help, ids, open};
+use crate::buffer::{Collection, Need, WriteBuffer};
 use crate::context::integer;
 use crate::event_classes::STREAM;
 use crate::family::Request;
 use crate::protocol::{OK, Reply, lowercase, unknown_subcommand};
-use crate::view::{Collection, Need, View};
 
 pub(super) const SUBCOMMANDS: &[(&str, i32)] =
     &[("create", -5), ("createconsumer", 5), ("delconsumer", 5), ("destroy", 4), ("help", 2), ("setid", -5)];
@@ -62,7 +62,7 @@ pub(super) fn prefetch(words: &[Bytes], need: &mut Need) {
     words.get(3).into_iter().for_each(|name| group::prefetch(need, name, None, &[]));
 }
 
-pub(super) fn xgroup(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+pub(super) fn xgroup(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let words = &request.words;
     let (subcommand, event) = match &*lowercase(&words[1]) {
         b"create" => (Subcommand::Create, (STREAM, "xgroup-create")),
@@ -74,7 +74,7 @@ pub(super) fn xgroup(request: &Request, view: &mut View) -> Result<Reply, Reply>
         _ => return Err(unknown_subcommand(words, "CREATE, CREATECONSUMER, DELCONSUMER, DESTROY or SETID")),
     };
     let Options { creates_stream, entries_read } = parse_options(words, subcommand)?;
-    let stream = &mut open(request, view, 2)?;
+    let stream = &mut open(request, buffer, 2)?;
     if !stream.exists() && !creates_stream {
         return Err(Reply::error(
             "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
@@ -115,7 +115,7 @@ pub(super) fn xgroup(request: &Request, view: &mut View) -> Result<Reply, Reply>
             Some(consumer) => delete_consumer(stream, &consumer)?,
         },
     };
-    view.report(&request.keys[0], &[event]);
+    buffer.report(&request.keys[0], &[event]);
     Ok(reply)
 }
 

@@ -9,10 +9,10 @@ use haystack_wire::message::rows::{End, Index, Row};
 
 use super::group::{self, gather};
 use super::{id_reply, ids, open};
+use crate::buffer::{Collection, Need, WriteBuffer};
 use crate::context::integer;
 use crate::family::Request;
 use crate::protocol::{Reply, SYNTAX};
-use crate::view::{Collection, Need, View};
 
 /// A search for idle entries reads at least this many at first, and four times as many in each further step.
 const SEARCH_STEP_MIN: u64 = 128;
@@ -25,8 +25,8 @@ pub(super) fn prefetch_group(words: &[Bytes], need: &mut Need) {
     group::prefetch(need, &words[2], None, &[]);
 }
 
-pub(super) fn xack(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let stream = &mut open(request, view, 1)?;
+pub(super) fn xack(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let stream = &mut open(request, buffer, 1)?;
     let Some(group) = group::find(stream, &request.words[2])? else { return Ok(Reply::Integer(0)) };
     let mut ids: Vec<Id> =
         request.words[3..].iter().map(|word| ids::parse(word)).collect::<Result<_, _>>()?;
@@ -95,7 +95,7 @@ impl<'a> Filter<'a> {
     }
 }
 
-pub(super) fn xpending(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+pub(super) fn xpending(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let words = &request.words;
     let now_ms = request.context.unix_ms;
     let filter = match words.len() {
@@ -103,7 +103,7 @@ pub(super) fn xpending(request: &Request, view: &mut View) -> Result<Reply, Repl
         6..=9 => Some(Filter::parse(&words[3..], now_ms)?),
         _ => return Err(SYNTAX),
     };
-    let stream = &mut open(request, view, 1)?;
+    let stream = &mut open(request, buffer, 1)?;
     let group =
         group::find(stream, &words[2])?.ok_or_else(|| group::no_key_or_group(&words[1], &words[2], ""))?;
     let Some(filter) = filter else { return summarize(stream, &group) };

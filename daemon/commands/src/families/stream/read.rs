@@ -12,10 +12,10 @@ use haystack_wire::message::rows::{Index, Row};
 use super::group::{self, Member, gather};
 use super::lag::Counters;
 use super::{Page, id_reply, ids, last_row, open, rank};
+use crate::buffer::{Collection, Need, WriteBuffer};
 use crate::context::integer;
 use crate::family::Request;
 use crate::protocol::{Reply, SYNTAX, lowercase};
-use crate::view::{Collection, Need, View};
 
 /// How many entries a consumer without a `COUNT` reads ahead.
 const AHEAD_DEFAULT: u64 = 16;
@@ -106,11 +106,11 @@ fn streams_reply(request: &Request, keys: Range<usize>, found: Vec<Option<Vec<Re
     if found.is_empty() { Reply::NilArray } else { Reply::NestedMap(found) }
 }
 
-pub(super) fn xread(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+pub(super) fn xread(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let ReadOptions { count, keys, .. } = ReadOptions::parse(&request.words)?;
-    let mut page = Page::new(view);
+    let mut page = Page::new(buffer);
     let read = |(at, after): (usize, &Bytes)| {
-        let stream = &mut open(request, view, at)?;
+        let stream = &mut open(request, buffer, at)?;
         let rows = match &after[..] {
             b"$" => Vec::new(),
             b"+" => Vec::from_iter(last_row(stream)?),
@@ -145,13 +145,17 @@ fn parse_start(word: &[u8]) -> Result<Option<Id>, Reply> {
     }
 }
 
-pub(super) fn xreadgroup(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    read_group(request, view, true)
+pub(super) fn xreadgroup(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    read_group(request, buffer, true)
 }
 
 /// Runs `XREADGROUP`. Unless it `is_first`, an attempt that finds nothing changes nothing: the blocked consumers of a
 /// stream would otherwise keep waking each other.
-pub(crate) fn read_group(request: &Request, view: &mut View, is_first: bool) -> Result<Reply, Reply> {
+pub(crate) fn read_group(
+    request: &Request,
+    buffer: &mut WriteBuffer,
+    is_first: bool,
+) -> Result<Reply, Reply> {
     let words = &request.words;
     let options = ReadOptions::parse(&request.words)?;
     let [group, consumer] = options.member.ok_or(SYNTAX)?;
@@ -161,13 +165,13 @@ pub(crate) fn read_group(request: &Request, view: &mut View, is_first: bool) -> 
     };
     // No stream changes unless all arguments are valid.
     let check = |(at, word): (usize, &Bytes)| {
-        find(&mut open(request, view, at)?, at)?;
+        find(&mut open(request, buffer, at)?, at)?;
         Ok((at, parse_start(word)?))
     };
     let starts = gather(options.keys.clone().zip(&words[options.keys.end..]).map(check))?;
-    let mut page = Page::new(view);
+    let mut page = Page::new(buffer);
     let read = |(at, start): (usize, Option<Id>)| {
-        let stream = &mut open(request, view, at)?;
+        let stream = &mut open(request, buffer, at)?;
         let group = find(stream, at)?;
         let mut member = Member::open(stream, &group, consumer, request.context.unix_ms)?;
         let entries = match start {
@@ -178,7 +182,7 @@ pub(crate) fn read_group(request: &Request, view: &mut View, is_first: bool) -> 
         };
         if is_first || entries.is_some() {
             let events = member.save(stream);
-            view.report(&request.key(at), events);
+            buffer.report(&request.key(at), events);
         }
         Ok(entries)
     };

@@ -7,9 +7,9 @@ use haystack_wire::layout::stream::{Id, Metadata};
 use haystack_wire::message::rows::{End, Index, Row};
 
 use super::{ids, rank};
+use crate::buffer::Collection;
 use crate::context::integer;
 use crate::protocol::{Reply, lowercase};
-use crate::view::Collection;
 
 /// An approximate trim waits until this many entries are due, so that most calls of `XADD` read no rows. Redis has as
 /// many entries in a node, and removes whole nodes.

@@ -1,7 +1,7 @@
 //! What geospatial searches read, and the results that no Valkey can confirm.
 
 use super::*;
-use crate::view::Meter;
+use crate::buffer::Meter;
 
 /// The members of `g` are 100 by 40 points that lie a tenth of a degree, or 11 km, apart.
 fn grid() -> Server {

@@ -1,4 +1,4 @@
-//! Consumer groups on partial views.
+//! Consumer groups on write buffers.
 
 use haystack_kit::scaled;
 use haystack_wire::layout::stream::groups::{NAME_BYTES_MAX, Record};

@@ -1,9 +1,9 @@
 //! The memory that commands count, and their reads of many names.
 
 use super::filled;
+use crate::buffer::Meter;
 use crate::limits::{Limits, SCRIPT_TIMEOUT};
 use crate::protocol::Reply;
-use crate::view::Meter;
 
 #[test]
 fn a_command_that_lacks_memory_stops_before_it_reads_the_rows() {

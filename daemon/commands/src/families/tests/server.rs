@@ -13,12 +13,12 @@ use haystack_wire::message::patch::Parts;
 use haystack_wire::message::rows::{Base, End, Excerpt, Found, Head, Index, Row, RowState, Select, Type};
 use haystack_wire::rng::Rng;
 
+use crate::buffer::{Entry, Meter, Need, Needs, Stored, WriteBuffer, row_bytes};
 use crate::context::Context;
 use crate::limits::Limits;
 use crate::op::Op;
 use crate::protocol::{Limit, Reply};
 use crate::table::{Command, Kind};
-use crate::view::{Entry, Meter, Need, Needs, Stored, View, row_bytes};
 
 #[derive(Clone)]
 pub(super) struct Rows {
@@ -178,41 +178,41 @@ impl Server {
         loop {
             cost.passes += 1;
             assert!(cost.passes < 5000, "no progress: {commands:?}");
-            let mut view = View::new(self.limits);
-            view.meter = self.meter.clone();
+            let mut buffer = WriteBuffer::new(self.limits);
+            buffer.meter = self.meter.clone();
             for (key, stored) in &known {
                 let entry =
                     stored.as_ref().map(|stored| Entry { kind: Some(stored.kind), ..Entry::default() });
-                view.load_read(key, entry, stored.as_ref(), true);
+                buffer.load_read(key, entry, stored.as_ref(), true);
             }
             for (key, value) in &self.strings {
                 let entry = valued.get(key).map(|need| fetch_string(value, need, &mut cost));
-                view.load_read(key, Some(entry.unwrap_or_default()), None, valued.contains_key(key));
+                buffer.load_read(key, Some(entry.unwrap_or_default()), None, valued.contains_key(key));
             }
             let execute = |(op, seed): (&Result<Op, Reply>, u64)| {
-                view.seed = seed;
+                buffer.seed = seed;
                 op.as_ref().map_or_else(Reply::clone, |op| {
-                    op.for_each_key(|key, _| view.require(key, false).unwrap());
-                    op.execute(&mut view)
+                    op.for_each_key(|key, _| buffer.require(key, false).unwrap());
+                    op.execute(&mut buffer)
                 })
             };
             let replies: Vec<Reply> = ops.iter().zip(self.seed..).map(execute).collect();
-            if view.meter.is_short() {
+            if buffer.meter.is_short() {
                 return (vec![Limit::DataSize.error("short")], cost);
             }
-            let mut is_void = view.misses.has_interrupted;
-            for (key, need) in view.misses.needs.iter().filter(|(_, need)| need.value) {
+            let mut is_void = buffer.misses.has_interrupted;
+            for (key, need) in buffer.misses.needs.iter().filter(|(_, need)| need.value) {
                 is_void |= self.strings.contains_key(key);
                 valued.entry(key.clone()).or_default().merge(need.clone());
             }
-            if self.read(&view.misses.needs, &mut known, &mut cost) && !is_void {
-                if view.is_exhausted() && matches!(replies.last(), Some(Reply::Refused(_))) {
+            if self.read(&buffer.misses.needs, &mut known, &mut cost) && !is_void {
+                if buffer.is_exhausted() && matches!(replies.last(), Some(Reply::Refused(_))) {
                     return (replies, cost);
                 }
                 self.seed += ops.len() as u64;
-                let before = (self.checks_overlays && view.can_be_laid_over()).then(|| self.keys.clone());
-                self.commit(&view, &mut cost);
-                before.inspect(|before| self.check_overlay(&view, before));
+                let before = (self.checks_overlays && buffer.can_be_laid_over()).then(|| self.keys.clone());
+                self.commit(&buffer, &mut cost);
+                before.inspect(|before| self.check_overlay(&buffer, before));
                 return (replies, cost);
             }
         }
@@ -234,10 +234,11 @@ impl Server {
         are_absent
     }
 
-    /// Lays a committed view over random reads of the state before it, and compares the results with the state after it.
-    fn check_overlay(&self, view: &View, before: &BTreeMap<Bytes, Rows>) {
+    /// Lays a committed write buffer over random reads of the state before it, and compares the results with the state
+    /// after it.
+    fn check_overlay(&self, buffer: &WriteBuffer, before: &BTreeMap<Bytes, Rows>) {
         let mut rng = Rng::from_u64(self.seed);
-        for key in view.written_keys() {
+        for key in buffer.written_keys() {
             let Some(after) = self.keys.get(key) else { continue };
             let old = before.get(key);
             let mut need = Need::default();
@@ -258,17 +259,17 @@ impl Server {
                 }
             }
             let read = old.map(|rows| rows.fetch(&need, usize::MAX, &mut Cost::default()));
-            let stored = view.lay_over(key, None, read).unwrap().1.unwrap();
+            let stored = buffer.lay_over(key, None, read).unwrap().1.unwrap();
             for index in Index::ALL {
                 stored.assert_agrees(index, &after.indexes[index as usize], &subkeys);
             }
         }
     }
 
-    /// Counts and applies a view's changes.
-    fn commit(&mut self, view: &View, cost: &mut Cost) {
-        assert!(!view.is_exhausted());
-        let ops = view.changes(|key| self.keys.contains_key(key) || self.strings.contains_key(key));
+    /// Counts and applies a buffer's changes.
+    fn commit(&mut self, buffer: &WriteBuffer, cost: &mut Cost) {
+        assert!(!buffer.is_exhausted());
+        let ops = buffer.changes(|key| self.keys.contains_key(key) || self.strings.contains_key(key));
         cost.written = ops.iter().map(|op| 1 + op.action.edited_rows()).sum();
         cost.bytes += ops.iter().map(|op| op.encoded_len()).sum::<usize>();
         if self.is_dry {
@@ -276,7 +277,7 @@ impl Server {
         }
         let mut before: BTreeMap<_, _> =
             ops.iter().filter_map(|op| self.keys.remove_entry(&op.key)).collect();
-        let mut cuts = view.cuts();
+        let mut cuts = buffer.cuts();
         for op in ops {
             self.strings.remove(&op.key);
             if let Action::Put { value, .. } = &op.action {

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
+use haystack_commands::buffer::Listing;
 use haystack_commands::op::Op;
 use haystack_commands::protocol::{OK, Reply};
-use haystack_commands::view::Listing;
 use haystack_instrument::mutate;
 
 use crate::connections::admin::{Announcement, info};

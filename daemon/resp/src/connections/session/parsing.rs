@@ -5,13 +5,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::buffer::Listing;
 use haystack_commands::context::Context;
 use haystack_commands::family::Definition;
 use haystack_commands::limits::ARGUMENTS_MAX;
 use haystack_commands::op::Op;
 use haystack_commands::protocol::{Limit, Reply};
 use haystack_commands::table::{Alone, Command, Kind};
-use haystack_commands::view::Listing;
 
 use super::Session;
 use crate::connections::clients::User;

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_client_core::data::{LargeCommit, Request};
-use haystack_commands::view::costs;
+use haystack_commands::buffer::costs;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 

@@ -1,7 +1,7 @@
 //! Runs the units that are native transactions.
 //!
-//! The results of a native transaction tell what its keys held before, and the replies are computed on a view of those
-//! values.
+//! The results of a native transaction tell what its keys held before, and the replies are computed on a write buffer
+//! of those values.
 
 use std::collections::BTreeSet;
 

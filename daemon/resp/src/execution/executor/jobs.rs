@@ -233,7 +233,7 @@ impl Executor {
         self.counts.lookups = counted.fold(self.counts.lookups, |sum, (lookups, _)| sum.plus(*lookups));
         let writers = evaluation.writers.iter().map(|at| &units[*at]);
         let own = writers.clone().filter(|unit| unit.is_own()).map(|unit| unit.client);
-        self.waiters.handle_commit(now, units[0].deadline, evaluation.view.written_collections(), own);
+        self.waiters.handle_commit(now, units[0].deadline, evaluation.buffer.written_collections(), own);
         // A pipeline is listed once for each of its writes.
         for at in evaluation.writers.chunk_by(|a, b| a == b).map(|same| same[0]) {
             if let Route::Delegated { origin, wants_lengths: true } = units[at].route {
@@ -254,10 +254,10 @@ impl Executor {
         }
         if failure.is_none() {
             self.note_effects(backend.now, &units, &evaluation);
-            let view = &evaluation.view;
-            if !view.uses.keys.is_empty() {
+            let buffer = &evaluation.buffer;
+            if !buffer.uses.keys.is_empty() {
                 // A write has renewed its key already.
-                report_uses(backend, view.uses.keys.iter().filter(|key| !view.is_written(key)));
+                report_uses(backend, buffer.uses.keys.iter().filter(|key| !buffer.is_written(key)));
             }
         }
         let Evaluation { results, writers, .. } = evaluation;

@@ -82,7 +82,10 @@ impl Job {
     }
 
     pub(super) fn moves_between_partitions(&self, cx: &Context<'_>) -> bool {
-        self.evaluation.view.moves().any(|(from, to)| cx.backend.partition(from) != cx.backend.partition(to))
+        self.evaluation
+            .buffer
+            .moves()
+            .any(|(from, to)| cx.backend.partition(from) != cx.backend.partition(to))
     }
 
     /// Evaluates the unit again, so that it copies the collections that it would have moved.
@@ -95,7 +98,7 @@ impl Job {
     pub(super) fn needs_large_commit(&self, transaction: &Transaction) -> bool {
         self.turn.is_held()
             || !self.scopes.is_empty()
-            || self.evaluation.view.needs_large_commit()
+            || self.evaluation.buffer.needs_large_commit()
             || !fits_bulk_entry(transaction, &self.inputs.limits)
     }
 
@@ -108,7 +111,7 @@ impl Job {
             }
             is_same
         });
-        let cuts = self.evaluation.view.cuts();
+        let cuts = self.evaluation.buffer.cuts();
         let is_draining = !cuts.is_empty() || transaction.then.iter().any(|op| self.inputs.is_drained_by(op));
         let turn = match self.turn.id {
             _ if self.scopes.is_empty() => None,

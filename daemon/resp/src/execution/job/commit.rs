@@ -38,13 +38,13 @@ use crate::execution::unit::{Done, Unit};
 impl Job {
     /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
     pub(super) fn conclude(&mut self, cx: &mut Context<'_>) -> JobResult {
-        if self.policy().reserves_memory && self.evaluation.view.meter.is_void() {
+        if self.policy().reserves_memory && self.evaluation.buffer.meter.is_void() {
             return self.restart_with_more();
         }
         if self.needs_decided_predecessors(cx) {
             return self.await_predecessors(cx);
         }
-        if !self.evaluation.view.misses.is_empty() {
+        if !self.evaluation.buffer.misses.is_empty() {
             return self.supplement(cx);
         }
         if self.evaluation.undo_refused(&self.units, &self.inputs)? {
@@ -61,14 +61,15 @@ impl Job {
         if self.policy().commits_in_parts && self.moves_between_partitions(cx) {
             return self.copy_instead(cx);
         }
-        let view = &self.evaluation.view;
-        if view.lacks_token && self.is_merged() {
+        let buffer = &self.evaluation.buffer;
+        if buffer.lacks_token && self.is_merged() {
             return Err(Failure::Unmergeable);
         }
         let known = &mut self.inputs.outbox;
         let audience = &mut cx.backend.audience;
-        let were_receivers_wrong = known.count_receivers(&view.outbox, |channel| audience.receivers(channel));
-        if known.count_subscribers(&view.outbox, |channel| audience.subscribers(channel))
+        let were_receivers_wrong =
+            known.count_receivers(&buffer.outbox, |channel| audience.receivers(channel));
+        if known.count_subscribers(&buffer.outbox, |channel| audience.subscribers(channel))
             || were_receivers_wrong
         {
             return self.repeat_pass(cx);
@@ -78,7 +79,7 @@ impl Job {
             return Ok(self.abandon());
         }
         if self.fallbacks.searches_unacked
-            && self.evaluation.view.keys_with_unacked_changes().next().is_some()
+            && self.evaluation.buffer.keys_with_unacked_changes().next().is_some()
         {
             return self.search_unacked(cx);
         }
@@ -86,22 +87,23 @@ impl Job {
         mutate!(cx.backend, DeliveryNotPending => let then = super::mutations::omit_pending(then, true));
         mutate!(cx.backend, AcknowledgedEntryKept => let then = super::mutations::omit_pending(then, false));
         // Without a commit, no leader would report unacknowledged deliveries.
-        if then.is_empty() && self.evaluation.view.keys_with_unacked_changes().next().is_some() {
+        if then.is_empty() && self.evaluation.buffer.keys_with_unacked_changes().next().is_some() {
             return self.search_unacked(cx);
         }
         self.commit(cx, then)
     }
 
-    /// The changes to commit. The bulk lane evaluates again before any further commit, so its view need not keep them.
+    /// The changes to commit. The bulk lane evaluates again before any further commit, so its write buffer need not
+    /// keep them.
     pub(super) fn take_changes(&mut self) -> Vec<Op> {
         if !self.policy().commits_in_parts {
             return self.changes();
         }
-        self.evaluation.view.take_changes(|key| self.inputs.seen[key].item.is_some())
+        self.evaluation.buffer.take_changes(|key| self.inputs.seen[key].item.is_some())
     }
 
     fn changes(&self) -> Vec<Op> {
-        self.evaluation.view.changes(|key| self.inputs.seen[key].item.is_some())
+        self.evaluation.buffer.changes(|key| self.inputs.seen[key].item.is_some())
     }
 
     /// Commits these writes and the job's messages, or validates its reads if there are none.
@@ -111,7 +113,7 @@ impl Job {
         {
             return Ok(progress);
         }
-        let publishes = !self.evaluation.view.outbox.publications.is_empty();
+        let publishes = !self.evaluation.buffer.outbox.publications.is_empty();
         // A parked pop answers nobody, and runs again if its keys are not empty after all.
         let is_silent =
             self.units.iter().all(Unit::must_park) && self.evaluation.results.len() == self.units.len();
@@ -148,13 +150,19 @@ impl Job {
     fn commit_and_post(&mut self, cx: &mut Context<'_>, mut transaction: Transaction) -> JobResult {
         add_post(
             &mut transaction,
-            &self.evaluation.view.outbox.publications,
+            &self.evaluation.buffer.outbox.publications,
             self.inputs.limits.message_bytes,
         )?;
         // A database's messages stay in order only if another command's keys do not divert them to another mailbox.
         let chosen = transaction.post().and_then(|(mailbox, ..)| database_of_mailbox(mailbox));
         if self.is_merged()
-            && self.evaluation.view.outbox.publications.iter().any(|(database, _)| Some(*database) != chosen)
+            && self
+                .evaluation
+                .buffer
+                .outbox
+                .publications
+                .iter()
+                .any(|(database, _)| Some(*database) != chosen)
         {
             return Err(Failure::Unmergeable);
         }

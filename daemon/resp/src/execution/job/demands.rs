@@ -13,8 +13,8 @@
 //! Whatever is unusual about a demand, the job declines it. The script then guesses, and the end of the pass handles the miss.
 
 use bytes::Bytes;
+use haystack_commands::buffer::{Misses, Needs};
 use haystack_commands::script::{Demand, Supply};
-use haystack_commands::view::{Misses, Needs};
 use haystack_instrument::mutated;
 
 use super::passes::read_rows_ahead;
@@ -51,23 +51,23 @@ impl Job {
     }
 
     fn plan_demand(&self, cx: &Context<'_>, Demand { script, mut needs, .. }: Demand) -> Option<Needs> {
-        let view = &self.evaluation.view;
+        let buffer = &self.evaluation.buffer;
         let mut calls = self.evaluation.scripts(&self.units).map(|(call, _)| call);
         let call = calls.nth(script)?;
-        let is_hot = |key: &Bytes| !view.has(key) && is_contended(cx.contended, cx.now, key);
+        let is_hot = |key: &Bytes| !buffer.has(key) && is_contended(cx.contended, cx.now, key);
         let is_readable = |key: &Bytes| {
             call.may_use(key)
                 && is_local(cx.backend, key)
                 && !(self.may_requeue() && is_hot(key))
                 && !self.would_stall(cx, key)
         };
-        let is_sound = view.can_supply(&needs) || mutated!(cx.backend, SupplyOmitsWrites);
+        let is_sound = buffer.can_supply(&needs) || mutated!(cx.backend, SupplyOmitsWrites);
         if !is_sound || !needs.keys().all(is_readable) {
             return None;
         }
         let later: Vec<_> = calls.filter(|it| it.hash == call.hash).collect();
         let mut ahead = keys_ahead(&self.inputs, &needs, (script, call), &later);
-        ahead.retain(|key, _| !view.has(key) && !is_hot(key) && is_local(cx.backend, key));
+        ahead.retain(|key, _| !buffer.has(key) && !is_hot(key) && is_local(cx.backend, key));
         read_rows_ahead(&mut needs, self.attempt.passes + self.attempt.supplies + 1, later.len() as u32);
         ahead.append(&mut needs);
         (self.inputs.needs.len() + ahead.len() <= self.inputs.limits.probed_keys).then_some(ahead)
@@ -112,7 +112,7 @@ impl Job {
         self.note_first_missed(&needs);
         self.inputs
             .supplement(&Misses { needs, ..Misses::default() }, round.seen, |key| self.scopes.covers(key));
-        self.evaluation.view.take_supply(supply.clone());
+        self.evaluation.buffer.take_supply(supply.clone());
         self.phase = Phase::Supplied(supply);
         self.attempt.supplies += 1;
     }

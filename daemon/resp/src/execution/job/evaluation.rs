@@ -10,10 +10,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use haystack_commands::buffer::WriteBuffer;
 use haystack_commands::limits::Limits;
 use haystack_commands::protocol::{Limit, LimitError, Reply};
 use haystack_commands::script::{Call, Outcome};
-use haystack_commands::view::View;
 use haystack_wire::message::rows::Type;
 
 use super::inputs::Inputs;
@@ -40,7 +40,7 @@ pub(in crate::execution) struct Evaluation {
     end: Option<Position>,
     /// The last position before the first miss at which the pass could have ended.
     before_misses: Position,
-    pub(in crate::execution) view: View,
+    pub(in crate::execution) buffer: WriteBuffer,
     /// The results of the finished units.
     pub(in crate::execution) results: Vec<Result<Done, LimitError>>,
     /// For each independent write so far, the index of its unit. Only a pipeline appears more than once.
@@ -54,7 +54,7 @@ pub(in crate::execution) struct Evaluation {
     pub(in crate::execution) lookups: Vec<Lookups>,
     /// The keys of each unit's read-only commands, up to the last unit that [records](Unit::records_reads) any.
     pub(super) reads: Vec<BTreeSet<Bytes>>,
-    /// The view's count of writes when the current step began.
+    /// The write buffer's count of writes when the current step began.
     writes_before: u64,
     /// The refusal that has ended this pass, and where its transaction or command begins.
     refusal: Option<(Position, LimitError)>,
@@ -62,7 +62,7 @@ pub(in crate::execution) struct Evaluation {
 
 impl Evaluation {
     pub(super) fn new(inputs: &Inputs, seed: u64) -> Self {
-        Self { view: inputs.view(), seed, limits: inputs.limits, ..Self::default() }
+        Self { buffer: inputs.buffer(), seed, limits: inputs.limits, ..Self::default() }
     }
 
     /// Starts the next pass. With `defers_misses`, it ends before the first step that missed data, unless nothing
@@ -83,13 +83,13 @@ impl Evaluation {
 
     /// An upper bound on the memory of the writes, misses and replies.
     pub(super) const fn bytes(&self) -> usize {
-        self.view.written_bytes() + self.view.meter.used() + self.view.misses.bytes() + self.reply_bytes
+        self.buffer.written_bytes() + self.buffer.meter.used() + self.buffer.misses.bytes() + self.reply_bytes
     }
 
     /// The lengths of the written collections for which clients may be blocked.
     pub(in crate::execution) fn queue_lengths(&self) -> Vec<(Bytes, Type, u64)> {
         let queues =
-            self.view.written_collections().filter(|(_, kind, _)| !matches!(kind, Type::Hash | Type::Set));
+            self.buffer.written_collections().filter(|(_, kind, _)| !matches!(kind, Type::Hash | Type::Set));
         queues.take(LENGTHS_MAX).map(|(key, kind, len)| (key.clone(), kind, len)).collect()
     }
 
@@ -103,14 +103,14 @@ impl Evaluation {
             }
             let is_independent = self.replies.is_empty() || unit.is_pipeline();
             // A search can take many passes, each of which would evaluate the later commands in vain.
-            if self.view.misses.searches >= if is_independent { 1 } else { SEARCHES_MAX } {
+            if self.buffer.misses.searches >= if is_independent { 1 } else { SEARCHES_MAX } {
                 break;
             }
-            if self.view.misses.is_empty() && is_independent {
+            if self.buffer.misses.is_empty() && is_independent {
                 self.before_misses = self.position();
             }
             let has_changed = |Watch { key, version, at }: &Watch| {
-                self.view.is_written(key) || !inputs.seen[key].is_still(*version, *at)
+                self.buffer.is_written(key) || !inputs.seen[key].is_still(*version, *at)
             };
             if self.replies.is_empty() && unit.watches().iter().any(has_changed) {
                 self.results.push(Ok(Done::Aborted));
@@ -118,17 +118,17 @@ impl Evaluation {
             }
             match unit.steps.get(self.replies.len()) {
                 Some(Step::Op(op)) => {
-                    self.view.seed = self.seed_at(self.position());
+                    self.buffer.seed = self.seed_at(self.position());
                     if !op.writes() {
                         self.lookups.resize(self.results.len() + 1, Lookups::default());
                         op.for_each_key(|key, _| {
-                            self.lookups[self.results.len()].note(self.view.get(key).is_some())
+                            self.lookups[self.results.len()].note(self.buffer.get(key).is_some())
                         });
                     }
                     if unit.records_reads() && op.is_read_only() {
                         op.for_each_key(|key, _| self.note_read(key.clone()));
                     }
-                    let reply = op.execute(&mut self.view);
+                    let reply = op.execute(&mut self.buffer);
                     self.end_step(unit, reply);
                 }
                 Some(Step::Reply(reply)) => self.end_step(unit, reply.clone()),
@@ -146,17 +146,17 @@ impl Evaluation {
 
     fn end_step(&mut self, unit: &Unit, mut reply: Reply) {
         let has_written =
-            std::mem::replace(&mut self.writes_before, self.view.writes()) != self.view.writes();
+            std::mem::replace(&mut self.writes_before, self.buffer.writes()) != self.buffer.writes();
         if has_written && (unit.is_pipeline() || self.writers.last() != Some(&self.results.len())) {
             self.writers.push(self.results.len());
         }
-        self.publishers.resize(self.view.outbox.publications.len(), self.results.len());
+        self.publishers.resize(self.buffer.outbox.publications.len(), self.results.len());
         self.reply_bytes += reply.size();
-        if self.limits.policy().reserves_memory && !self.view.meter.keeps_reply(reply.footprint()) {
+        if self.limits.policy().reserves_memory && !self.buffer.meter.keeps_reply(reply.footprint()) {
             reply = Reply::Nil;
         }
         let error = match reply {
-            _ if self.view.is_exhausted() || self.reply_bytes > self.limits.result_bytes => {
+            _ if self.buffer.is_exhausted() || self.reply_bytes > self.limits.result_bytes => {
                 too_much_data(&self.limits)
             }
             // The command will run in the bulk lane, and the later ones of its pipeline must not overtake it.
@@ -251,10 +251,10 @@ impl Evaluation {
     pub(super) fn handle_script(&mut self, units: &[Unit], outcome: Result<Outcome, LimitError>) {
         let Some((call, _)) = self.scripts(units).next() else { return };
         let reply = match outcome {
-            Ok(Outcome { reply, effects, reads, uses, .. }) if call.permits(&effects, &self.view) => {
+            Ok(Outcome { reply, effects, reads, uses, .. }) if call.permits(&effects, &self.buffer) => {
                 reads.into_iter().for_each(|key| self.note_read(key));
-                self.view.replay(effects);
-                uses.iter().for_each(|key| self.view.note_use(key));
+                self.buffer.replay(effects);
+                uses.iter().for_each(|key| self.buffer.note_use(key));
                 reply.map_or_else(Reply::Refused, Reply::Encoded)
             }
             // The interpreter's later scripts have seen these effects, so the pass must end.

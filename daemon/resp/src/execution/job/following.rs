@@ -25,12 +25,12 @@ const PASSES_AHEAD_MAX: u32 = 4;
 pub(super) struct Link {
     /// The jobs whose undecided writes this one has read.
     predecessors: BTreeSet<u64>,
-    /// Whether the view may have such writes, even if they are decided by now.
+    /// Whether the write buffer may have such writes, even if they are decided by now.
     has_placeholders: bool,
     /// Whether the job has read while an earlier unit of one of its connections was undecided.
     pub(super) is_early: bool,
     commit: Dependence,
-    /// The memory of the view, while the commit pipeline has it.
+    /// The memory of the buffer, while the commit pipeline has it.
     pub(super) lent_bytes: usize,
 }
 
@@ -110,10 +110,10 @@ impl Job {
     /// Whether the finished pass needs something that exists only once the predecessors are applied: their versions as
     /// fencing tokens, or their keys in a listing.
     pub(super) fn needs_decided_predecessors(&self, cx: &Context<'_>) -> bool {
-        let view = &self.evaluation.view;
-        let lists = !view.misses.listings.is_empty() && !mutated!(cx.backend, PipeliningListsEarly);
-        let is_stuck = !view.misses.is_empty() && self.attempt.passes >= PASSES_AHEAD_MAX;
-        self.attempt.link.has_placeholders && view.lacks_token
+        let buffer = &self.evaluation.buffer;
+        let lists = !buffer.misses.listings.is_empty() && !mutated!(cx.backend, PipeliningListsEarly);
+        let is_stuck = !buffer.misses.is_empty() && self.attempt.passes >= PASSES_AHEAD_MAX;
+        self.attempt.link.has_placeholders && buffer.lacks_token
             || self.attempt.link.has_predecessors() && (lists || is_stuck)
     }
 
@@ -178,10 +178,10 @@ impl Job {
             && self.units[0].contention.is_queued
             && !self.turn.is_held()
             && !self.fallbacks.searches_unacked
-            && self.evaluation.view.can_be_laid_over()
+            && self.evaluation.buffer.can_be_laid_over()
         {
             let before = self.evaluation.bytes();
-            let view = std::mem::take(&mut self.evaluation.view);
+            let buffer = std::mem::take(&mut self.evaluation.buffer);
             self.attempt.link.lent_bytes = before - self.evaluation.bytes();
             // If the commit's outcome is unknown, a unit that has written nothing runs again or fails for certain.
             // Its follower must then have no effect, and so cannot depend on the commit.
@@ -193,7 +193,7 @@ impl Job {
                     .name
                     .filter(|_| result.as_ref().is_ok_and(|done| completes(cx.backend, unit, done)))
             });
-            cx.pipeline.add(&cx.backend.client, (self.id, op), (view, completes.collect()), |key| {
+            cx.pipeline.add(&cx.backend.client, (self.id, op), (buffer, completes.collect()), |key| {
                 self.inputs.seen[key].version()
             });
         }
@@ -213,8 +213,8 @@ impl Job {
 
     /// Takes the job's commit out of the pipeline. See [`News::version`].
     pub(super) fn unlink(&mut self, cx: &mut Context<'_>, version: Option<Version>) {
-        if let Some(view) = cx.pipeline.remove(self.id, version) {
-            self.evaluation.view = view;
+        if let Some(buffer) = cx.pipeline.remove(self.id, version) {
+            self.evaluation.buffer = buffer;
             self.attempt.link.lent_bytes = 0;
         }
     }

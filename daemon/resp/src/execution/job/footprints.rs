@@ -13,7 +13,7 @@ impl Job {
                 let seen = self.inputs.seen.get(key)?;
                 let expires = seen.item.as_ref().is_some_and(|item| item.ttl_ms.is_some());
                 let cached = CachedKey { key: key.clone(), at: seen.at, version: seen.version(), expires };
-                Some((cached, self.evaluation.view.is_written(key)))
+                Some((cached, self.evaluation.buffer.is_written(key)))
             });
             footprint.write().reads = reads.collect();
         }

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::buffer::{Listings, Meter, Misses, Need, Needs, Outbox, Uses, WriteBuffer};
 use haystack_commands::limits::Limits;
-use haystack_commands::view::{Listings, Meter, Misses, Need, Needs, Outbox, Uses, View};
 use haystack_wire::ids::Slot;
 use haystack_wire::message::data::{Action, Condition, Op, Test};
 use haystack_wire::message::fetch::Pinning;
@@ -120,19 +120,19 @@ impl Inputs {
             + self.seen.values().map(Seen::bytes).chain(self.discovered.iter().map(Bytes::len)).sum::<usize>()
     }
 
-    pub(super) fn view(&self) -> View {
-        let mut view = View::new(self.limits);
+    pub(super) fn buffer(&self) -> WriteBuffer {
+        let mut buffer = WriteBuffer::new(self.limits);
         if self.limits.policy().escalates {
-            view.meter = Meter::new(ORDINARY_BYTES_MAX);
+            buffer.meter = Meter::new(ORDINARY_BYTES_MAX);
         }
-        view.unacked_changes = self.may_have_unacked.then(Default::default);
-        view.listings = self.listings.clone();
-        view.outbox = self.outbox.emptied();
-        view.uses = self.uses.emptied();
+        buffer.unacked_changes = self.may_have_unacked.then(Default::default);
+        buffer.listings = self.listings.clone();
+        buffer.outbox = self.outbox.emptied();
+        buffer.uses = self.uses.emptied();
         for ((key, seen), need) in self.seen.iter().zip(self.needs.values()) {
-            view.load_read(key, seen.clone().into_entry(), seen.collection.as_ref(), need.value);
+            buffer.load_read(key, seen.clone().into_entry(), seen.collection.as_ref(), need.value);
         }
-        view
+        buffer
     }
 
     /// Adds the read of an evaluation's misses. A key that `is_isolated` can only have expired, which is no conflict.

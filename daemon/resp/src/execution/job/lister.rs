@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
+use haystack_commands::buffer::{Listed, Listing, Listings};
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Reply, SYNTAX, lowercase};
-use haystack_commands::view::{Listed, Listing, Listings};
 use haystack_wire::message::caches::Scope;
 
 use crate::execution::backend::{Backend, Failure};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use haystack_commands::view::{Lender, STEP_BYTES, costs};
+use haystack_commands::buffer::{Lender, STEP_BYTES, costs};
 use haystack_memory::Budget;
 
 use super::{Job, JobResult, Progress};
@@ -73,7 +73,7 @@ impl Job {
     }
 
     fn step_bytes(&self) -> usize {
-        self.final_bytes() + self.evaluation.view.misses.needs.len() * KEY_BYTES + STEP_BYTES
+        self.final_bytes() + self.evaluation.buffer.misses.needs.len() * KEY_BYTES + STEP_BYTES
     }
 
     /// Adds an allowance for the next scripts to the job's footprint.
@@ -97,7 +97,7 @@ impl Job {
 
     /// The memory that an evaluated job needs until its reply is encoded.
     pub(in crate::execution) fn final_bytes(&self) -> usize {
-        self.input_bytes() + self.evaluation.view.meter.used()
+        self.input_bytes() + self.evaluation.buffer.meter.used()
     }
 
     /// Evaluates steps with the memory that is reserved, or can be without a wait. Returns whether the pass has ended.
@@ -107,11 +107,11 @@ impl Job {
         }
         let input_bytes = self.input_bytes();
         let reservation = self.units[0].bulk().and_then(|bulk| bulk.reservation.clone());
-        let meter = &mut self.evaluation.view.meter;
+        let meter = &mut self.evaluation.buffer.meter;
         let reserved = self.memory.peak.saturating_sub(input_bytes).max(meter.used() + STEP_BYTES);
         meter.fund(reserved, Arc::new(Credit { reservation, input_bytes }));
         let has_ended = evaluate(self);
-        self.memory.peak = self.memory.peak.max(input_bytes + self.evaluation.view.meter.demand());
+        self.memory.peak = self.memory.peak.max(input_bytes + self.evaluation.buffer.meter.demand());
         has_ended
     }
 

@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_commands::buffer::{Misses, Needs};
 use haystack_commands::protocol::{Limit, LimitError};
 use haystack_commands::script::{Batch, Call, Guessing, Outcome, Quota};
-use haystack_commands::view::{Misses, Needs};
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::message::rows::Select;
@@ -114,11 +114,11 @@ impl Job {
             call.scope.guessing = guessing;
             call
         };
-        let view = &self.evaluation.view;
+        let buffer = &self.evaluation.buffer;
         let limit = if self.fallbacks.is_suspect { 1 } else { usize::MAX };
-        let undeclared = self.inputs.discovered.iter().chain(view.misses.needs.keys());
+        let undeclared = self.inputs.discovered.iter().chain(buffer.misses.needs.keys());
         batch.add(
-            view,
+            buffer,
             undeclared,
             self.evaluation.scripts(&self.units).take(limit).enumerate().map(prepared),
         )
@@ -179,7 +179,7 @@ impl Job {
             self.fallbacks.is_suspect = std::mem::replace(&mut self.fallbacks.was_suspect, true);
         }
         self.postpone_listings();
-        let listings = std::mem::take(&mut self.evaluation.view.misses.listings);
+        let listings = std::mem::take(&mut self.evaluation.buffer.misses.listings);
         if listings.is_empty() {
             self.read_missed(cx)
         } else if self.units.iter().any(|unit| !unit.uncertain_keys.is_empty()) {
@@ -215,7 +215,7 @@ impl Job {
             return Ok(Progress::Waits);
         }
         self.inputs.listings = std::mem::take(&mut lister.results.write());
-        if self.evaluation.view.misses.is_empty() {
+        if self.evaluation.buffer.misses.is_empty() {
             self.evaluation.repeat(&self.inputs, self.attempt.passes >= SHARED_PASSES_MAX);
             self.evaluate(cx)
         } else {
@@ -247,13 +247,13 @@ impl Job {
 
     fn read_missed(&mut self, cx: &mut Context<'_>) -> JobResult {
         self.postpone_misses(cx.backend);
-        if self.evaluation.view.misses.needs.keys().any(|key| self.would_stall(cx, key))
+        if self.evaluation.buffer.misses.needs.keys().any(|key| self.would_stall(cx, key))
             && !mutated!(cx.backend, TurnKeptWhileStalled)
         {
             self.yield_turn(cx);
         }
         let may_requeue = self.may_requeue();
-        let missed = &mut self.evaluation.view.misses.needs;
+        let missed = &mut self.evaluation.buffer.misses.needs;
         let new_keys = || missed.keys().filter(|key| !self.inputs.needs.contains_key(*key));
         check_key_count(self.inputs.needs.len() + new_keys().count(), self.inputs.limits.probed_keys)?;
         let group = |key: &Bytes| cx.backend.partition(key);
@@ -280,7 +280,7 @@ impl Job {
             self.inputs.widen(missed);
         }
         if self.inputs.needs.is_empty() && missed.len() <= HOT_KEYS_MAX {
-            self.note_first_missed(&self.evaluation.view.misses.needs.clone());
+            self.note_first_missed(&self.evaluation.buffer.misses.needs.clone());
         }
         Ok(self.request_missed(cx))
     }
@@ -288,7 +288,7 @@ impl Job {
     fn request_missed(&mut self, cx: &mut Context<'_>) -> Progress {
         self.attempt.supplement_start = cx.now;
         self.attempt.effort.begin_read(cx.now);
-        let mut wants = Wants::from(&self.evaluation.view.misses.needs);
+        let mut wants = Wants::from(&self.evaluation.buffer.misses.needs);
         if self.attempt.is_pinned {
             wants.pin(|key| self.inputs.pinning_of(key));
         }
@@ -300,14 +300,14 @@ impl Job {
     /// Continues with the state that was read for each missed key.
     pub(super) fn add_missed(&mut self, cx: &mut Context<'_>, mut read: Vec<Seen>) -> JobResult {
         self.attempt.effort.end(cx.now);
-        let misses = std::mem::take(&mut self.evaluation.view.misses);
+        let misses = std::mem::take(&mut self.evaluation.buffer.misses);
         self.follow(cx, misses.needs.keys().zip(&mut read));
         self.fallbacks
             .stalled
             .retain(|group| misses.needs.keys().all(|key| cx.backend.partition(key) != Some(*group)));
         if misses.has_interrupted {
-            // The view shares the rows read so far, which would have to be copied before more are added.
-            self.evaluation.view = Default::default();
+            // The write buffer shares the rows read so far, which would have to be copied before more are added.
+            self.evaluation.buffer = Default::default();
         }
         match self.inputs.supplement(&misses, read, |key| self.scopes.covers(key)) {
             Supplement::Confirms => self.conclude(cx),
@@ -322,8 +322,8 @@ impl Job {
                     && let needs = self.inputs.unanswered(&misses.needs)
                     && !needs.is_empty()
                 {
-                    self.evaluation.view = Default::default();
-                    self.evaluation.view.misses =
+                    self.evaluation.buffer = Default::default();
+                    self.evaluation.buffer.misses =
                         Misses { needs, has_interrupted: true, ..Misses::default() };
                     self.inputs.earlier_bytes = self.read_bytes;
                     return Ok(self.request_missed(cx));

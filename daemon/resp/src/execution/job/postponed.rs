@@ -23,7 +23,7 @@ impl Job {
     fn may_postpone_keys(&self) -> bool {
         let keys_max = self.inputs.limits.probed_keys.min(KEYS_MAX) / POSTPONING_KEYS_SHARE;
         self.attempt.passes <= POSTPONING_PASSES_MAX
-            && self.inputs.needs.len() + self.evaluation.view.misses.needs.len() <= keys_max
+            && self.inputs.needs.len() + self.evaluation.buffer.misses.needs.len() <= keys_max
     }
 
     /// Whether a partly answered read of misses has stalled, and only on keys that the job may not need.
@@ -44,7 +44,7 @@ impl Job {
         };
         cx.backend.cancel_reads(Reader::Job(self.id));
         let skipped: BTreeSet<Bytes> = round.unanswered().cloned().collect();
-        let misses = &mut self.evaluation.view.misses;
+        let misses = &mut self.evaluation.buffer.misses;
         let answered = misses.needs.keys().zip(round.seen).filter(|(key, _)| !skipped.contains(*key));
         let read = answered.map(|(_, seen)| seen).collect();
         self.fallbacks.stalled.extend(skipped.iter().filter_map(|key| cx.backend.partition(key)));
@@ -63,7 +63,7 @@ impl Job {
         let mut avoided = self.fallbacks.stalled.clone();
         avoided.extend(uncertain_keys.filter_map(|key| backend.partition(key)));
         let is_avoided = |key: &Bytes| backend.partition(key).is_some_and(|group| avoided.contains(&group));
-        let misses = &mut self.evaluation.view.misses;
+        let misses = &mut self.evaluation.buffer.misses;
         if !avoided.is_empty() && misses.needs.keys().any(is_avoided) && !misses.needs.keys().all(is_avoided)
         {
             misses.needs.retain(|key, _| !is_avoided(key));
@@ -73,7 +73,7 @@ impl Job {
 
     /// Drops the job's first listings if it has missed keys too, since a listing needs every partition.
     pub(super) fn postpone_listings(&mut self) {
-        let misses = &mut self.evaluation.view.misses;
+        let misses = &mut self.evaluation.buffer.misses;
         if self.inputs.listings.is_empty() && !misses.listings.is_empty() && !misses.needs.is_empty() {
             misses.listings.clear();
             misses.has_interrupted = true;

@@ -5,8 +5,8 @@
 //! ahead for the names that they will probably build.
 
 use bytes::Bytes;
+use haystack_commands::buffer::Needs;
 use haystack_commands::script::Call;
-use haystack_commands::view::Needs;
 use haystack_wire::database::Database;
 use haystack_wire::message::rows::End;
 

@@ -33,7 +33,7 @@ impl Job {
         let reachable = self.inputs.discovered.iter().chain(declared).take_while(|_| spans);
         let outside: BTreeSet<_> =
             reachable.filter(|key| cx.backend.partition(key) != anchor).cloned().collect();
-        let publications = &evaluation.view.outbox.publications;
+        let publications = &evaluation.buffer.outbox.publications;
         let posts_to = posting_database(publications, self.inputs.needs.keys());
         for (at, unit) in self.units.iter_mut().enumerate() {
             let Some(remote) = unit.remote() else { continue };

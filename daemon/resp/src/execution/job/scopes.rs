@@ -24,9 +24,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
+use haystack_commands::buffer::{Listing, Listings};
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::Limit;
-use haystack_commands::view::{Listing, Listings};
 use haystack_instrument::mutate;
 use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;

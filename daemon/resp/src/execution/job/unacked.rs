@@ -57,7 +57,7 @@ impl Job {
     /// The keys for which the commit is correct only if they have no deliveries.
     pub(super) fn assumed_no_unacked(&self) -> KeyFilter {
         self.evaluation
-            .view
+            .buffer
             .keys_with_unacked_changes()
             .filter(|_| !self.fallbacks.searches_unacked)
             .fold(KeyFilter::default(), |filter, key| filter.with(key))
@@ -78,7 +78,7 @@ impl Job {
         self.attempt.is_atomic &= self.turn.count > 0;
         self.fallbacks.searches_unacked = true;
         let slots: BTreeSet<_> =
-            self.evaluation.view.keys_with_unacked_changes().map(|key| slot_of(key)).collect();
+            self.evaluation.buffer.keys_with_unacked_changes().map(|key| slot_of(key)).collect();
         let ends = slots.first().zip(slots.last());
         let cursor = ends.map(|(&first, &last)| Cursor::new(SlotRange { first, last })).unwrap_or_default();
         self.continue_search(cx, Box::new(UnackedSearch { slots, cursor, ..UnackedSearch::default() }))
@@ -102,7 +102,7 @@ impl Job {
             return Ok(Progress::Waits);
         }
         let mut then = self.take_changes();
-        let op = |key: Bytes| Some(Op { action: self.evaluation.view.unacked_action(&key)?, key });
+        let op = |key: Bytes| Some(Op { action: self.evaluation.buffer.unacked_action(&key)?, key });
         then.extend(search.found.into_iter().filter_map(op));
         self.commit(cx, then)
     }
@@ -115,7 +115,7 @@ impl Job {
     ) -> JobResult {
         let page = search.cursor.get_mut(search.tag).ok_or_else(Failure::unexpected)?.read(outcome)?;
         let keys = page.entries.iter().map(|entry| &entry.listed.key);
-        for key in keys.filter(|key| self.evaluation.view.unacked_action(key).is_some()) {
+        for key in keys.filter(|key| self.evaluation.buffer.unacked_action(key).is_some()) {
             search.found.insert(Bytes::copy_from_slice(key));
         }
         check_key_count(self.inputs.needs.len() + search.found.len(), self.inputs.limits.probed_keys)?;

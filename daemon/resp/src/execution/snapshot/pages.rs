@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use haystack_commands::view::Stored;
+use haystack_commands::buffer::Stored;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::Observed;
 use haystack_wire::message::fetch::Selector;

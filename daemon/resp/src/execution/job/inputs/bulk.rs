@@ -3,7 +3,7 @@
 //! A pass can take seconds there, so the job reads far ahead. A script's loop over a list discovers all its keys in one
 //! pass, and a loop of pops takes a logarithmic number of passes.
 
-use haystack_commands::view::{Need, Needs, Stored};
+use haystack_commands::buffer::{Need, Needs, Stored};
 use haystack_wire::message::rows::{End, Index, Select, Type};
 
 use super::Inputs;

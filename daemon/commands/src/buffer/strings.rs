@@ -1,8 +1,8 @@
 //! The interface through which commands use parts of a string (daemon/store/src/rows/patch.rs).
 //!
-//! A job reads a long string's length, and the bytes that its commands name. The view holds those bytes and the commands'
-//! writes (`sparse.rs`), and any other byte is a miss. The job reads the whole value instead if a command needs it, if
-//! further parts would cost more, or in the bulk lane.
+//! A job reads a long string's length, and the bytes that its commands name. The write buffer holds those bytes and the
+//! commands' writes (`sparse.rs`), and any other byte is a miss. The job reads the whole value instead if a command needs
+//! it, if further parts would cost more, or in the bulk lane.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use haystack_wire::message::rows::End;
 
 use super::needs::PART_BYTES_MAX;
 use super::sparse::RUN_BYTES;
-use super::{Cell, Entry, Meter, View, Write, costs};
+use super::{Cell, Entry, Meter, Write, WriteBuffer, costs};
 use crate::protocol::{Reply, WRONG_TYPE};
 
 impl Entry {
@@ -59,7 +59,7 @@ impl Cell {
     }
 }
 
-impl View {
+impl WriteBuffer {
     /// Like [`Self::require`] with the value, but the length of a long string is enough.
     pub(crate) fn require_parts(&mut self, key: &Bytes) -> Result<(), Reply> {
         let allows_parts = self.limits.allows_patches;

@@ -1,4 +1,4 @@
-//! The messages that a view's commands have published. They are posted with the view's commit.
+//! The messages that a write buffer's commands have published. They are posted with the buffer's commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use haystack_wire::database::Database;
 use serde::{Deserialize, Serialize};
 
-use super::View;
+use super::WriteBuffer;
 use crate::event_classes::{Event, EventClasses, GENERIC, NEW};
 use crate::protocol::{Limit, Reply};
 use crate::pubsub::{Message, Publication, Topic, is_notified};
@@ -17,7 +17,7 @@ const RECOUNTS_MAX: u8 = 4;
 /// The most channels whose subscribers one script may count.
 const ASKED_MAX: usize = 1024;
 
-/// Collects what a view's commands publish.
+/// Collects what a buffer's commands publish.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Outbox {
     /// The events that cause keyspace notifications.
@@ -90,7 +90,7 @@ impl Outbox {
     }
 }
 
-impl View {
+impl WriteBuffer {
     /// Publishes a message, and returns the number of its receivers.
     pub(crate) fn publish(&mut self, database: Database, message: &Message) -> Result<u64, Reply> {
         self.add_publication(database, Publication::Message(message.clone()));

@@ -1,4 +1,4 @@
-//! What a view knows of a long string: its length, the bytes that were read, and those that commands have written.
+//! What a write buffer knows of a long string: its length, the bytes that were read, and those that commands have written.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,11 +1,11 @@
-//! The changes that replicas make without the view having read the rows: cuts, and moves between slots.
+//! The changes that replicas make without the write buffer having read the rows: cuts, and moves between slots.
 //!
 //! Only the bulk lane makes these changes, and a large commit applies them in slices. A *cut* removes a range, as `LTRIM`
 //! does, and reads only its first and last row. A *move* renames a collection between the slots of one partition, and
 //! reads only the head. Between partitions, the job copies the rows instead.
 //!
-//! A cut replaces a draft's stored rows with those that remain, and renumbers them. The rest of the view therefore needs
-//! no notion of cuts, except that a miss must name ranks of the version that the replicas hold.
+//! A cut replaces a draft's stored rows with those that remain, and renumbers them. The rest of the buffer therefore
+//! needs no notion of cuts, except that a miss must name ranks of the version that the replicas hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,7 +18,7 @@ use haystack_wire::message::rows::{End, Index, Row, Select, Type};
 use haystack_wire::slot::slot_of;
 
 use super::removal::Removal;
-use super::{Collection, Draft, Meter, View, Write};
+use super::{Collection, Draft, Meter, Write, WriteBuffer};
 use crate::protocol::Reply;
 
 /// A cut visits everything that its draft holds. It must remove at least one row for this many of those, so that a loop
@@ -101,8 +101,8 @@ impl Collection<'_> {
     /// Whether to remove this many consecutive elements with [`Self::cut`], instead of reading them.
     pub(crate) fn prefers_cut(&self, count: u64) -> bool {
         let is_cheaper = |draft: &Draft| count > 2 && count * FACTS_PER_CUT_ROW >= draft.facts();
-        self.view.limits.allows_cuts
-            && (self.draft().is_some_and(is_cheaper) || count > self.view.limits.edited_rows)
+        self.buffer.limits.allows_cuts
+            && (self.draft().is_some_and(is_cheaper) || count > self.buffer.limits.edited_rows)
     }
 
     /// Reads the first and the last stored row among these ranks of [`Index::Order`], and returns the rows from one to
@@ -138,13 +138,13 @@ impl Collection<'_> {
     pub(crate) fn cut(&mut self, ranks: &Range<u64>) -> Result<(), Reply> {
         let removal = self.removal(ranks)?;
         let Some(Draft { pending, .. }) = self.draft() else { return Ok(()) };
-        // The replicas cut before they write rows, so the rows that this view has written must be removed one by one.
+        // The replicas cut before they write rows, so the rows that this buffer has written must be removed one by one.
         let subkeys = removal.as_ref().map(|it| &it.cut.first..=&it.cut.last);
         for row in pending[Index::Order as usize].written(ranks, subkeys) {
             self.remove_element(&row);
         }
-        removal.into_iter().for_each(|removal| self.view.apply(&self.key, Write::Cut(Box::new(removal))));
-        self.view.spend(0, 0)
+        removal.into_iter().for_each(|removal| self.buffer.apply(&self.key, Write::Cut(Box::new(removal))));
+        self.buffer.spend(0, 0)
     }
 
     /// Removes the `count` pending entries of a stream whose rows by consumer have these subkeys, without reading them.
@@ -157,7 +157,7 @@ impl Collection<'_> {
             // The end is shorter than any of these rows' subkeys, so no row has it.
             let cut = Cut { index: Index::Names, first: subkeys.start, last: subkeys.end };
             let removal = Removal { ranks: 0..0, names: 2 * count, cut, unread_names: None };
-            self.view.apply(&self.key, Write::Cut(Box::new(removal)));
+            self.buffer.apply(&self.key, Write::Cut(Box::new(removal)));
         }
         cuts
     }
@@ -171,7 +171,7 @@ impl Collection<'_> {
     }
 }
 
-impl View {
+impl WriteBuffer {
     fn written_drafts(&self) -> impl Iterator<Item = (&Bytes, &Draft)> {
         self.cells
             .iter()

@@ -1,4 +1,4 @@
-//! Lends part of a view to a script interpreter, and takes the script's effects back.
+//! Lends part of a write buffer to a script interpreter, and takes the script's effects back.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use haystack_wire::database::Database;
 use serde::{Deserialize, Serialize};
 
-use super::{Cell, Listing, Misses, Needs, View, Write, costs};
+use super::{Cell, Listing, Misses, Needs, Write, WriteBuffer, costs};
 use crate::limits::Limits;
 use crate::pubsub::{Publication, Topic};
 
@@ -14,7 +14,7 @@ use crate::pubsub::{Publication, Topic};
 /// carrying their effects to the gateway would take about as long as the next run.
 const GUESSED_KEYS_MAX: usize = 1024;
 
-/// What one script did to its view.
+/// What one script did to its buffer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Effects {
     writes: Vec<(Bytes, Write)>,
@@ -54,18 +54,18 @@ impl Effects {
     }
 }
 
-impl View {
-    /// An empty view that records its writes.
+impl WriteBuffer {
+    /// An empty buffer that records its writes.
     pub(crate) fn journaled(limits: Limits) -> Self {
         Self { journal: Some(Vec::new()), ..Self::new(limits) }
     }
 
-    /// Whether a script uses this view.
+    /// Whether a script uses this buffer.
     pub(crate) const fn is_journaled(&self) -> bool {
         self.journal.is_some()
     }
 
-    /// Copies a key from another view, unless this view has it. Returns the bytes added.
+    /// Copies a key from another buffer, unless this buffer has it. Returns the bytes added.
     pub(crate) fn borrow_key(&mut self, lender: &Self, key: &Bytes) -> usize {
         let Some(cell) = lender.cells.get(key).filter(|_| !self.has(key)) else { return 0 };
         self.cells.insert(key, cell.clone());
@@ -85,7 +85,7 @@ impl View {
             self.outbox.publications = Vec::new();
             self.misses.has_interrupted = true;
         }
-        // An exhausted view is never committed, so its many writes need not travel.
+        // An exhausted buffer is never committed, so its many writes need not travel.
         if self.is_exhausted() {
             self.journal = None;
             self.outbox.publications = Vec::new();
@@ -100,7 +100,7 @@ impl View {
         }
     }
 
-    /// Repeats a script's effects in the view that it borrowed from.
+    /// Repeats a script's effects in the buffer that it borrowed from.
     pub fn replay(
         &mut self,
         Effects { writes, mut misses, publications, asked, lacks_token, is_exhausted }: Effects,
@@ -119,7 +119,7 @@ impl View {
         }
         for (key, need) in misses.needs {
             let cell = self.cells.get_or_insert(&key, || Cell::counted_guess(&key, &mut self.meter));
-            // The script may have guessed about a key that this view has but did not lend.
+            // The script may have guessed about a key that this buffer has but did not lend.
             self.misses.has_interrupted |= need.is_guess && !cell.is_guess;
             self.misses.count += need.selects.len() as u64;
             self.meter.hold(need.selects.len() * costs::SELECTION);

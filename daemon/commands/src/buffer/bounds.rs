@@ -1,14 +1,14 @@
-//! Applies the [`Limits`] of a lane to the commands on a view.
+//! Applies the [`Limits`] of a lane to the commands on a write buffer.
 
 use std::time::Duration;
 
 use haystack_wire::message::rows::Type;
 
-use super::{Collection, View};
+use super::{Collection, WriteBuffer};
 use crate::limits::{BULK_READ_ROWS_MAX, Limits};
 use crate::protocol::{Limit, Reply};
 
-/// The bytes of all writes to a view outside the bulk lane.
+/// The bytes of all writes to a buffer outside the bulk lane.
 const WRITTEN_BYTES_MAX: usize = 64 << 20;
 /// Even a lane that reads few rows at once allows this much work.
 const WORK_MIN: u64 = 100_000;
@@ -19,8 +19,8 @@ pub(crate) fn over_limit(excess: &str) -> Reply {
 }
 
 impl Limits {
-    /// The bytes of all writes to one view, including those that later ones replace. This bounds the view's memory, and
-    /// the time of repeated appends.
+    /// The bytes of all writes to one buffer, including those that later ones replace. This bounds the buffer's memory,
+    /// and the time of repeated appends.
     pub const fn written_bytes(&self) -> usize {
         if !self.policy().commits_in_parts {
             return WRITTEN_BYTES_MAX;
@@ -31,15 +31,15 @@ impl Limits {
         self.commit_bytes + overhead
     }
 
-    /// How often rows may be read or written in one view. This bounds the time of an evaluation.
+    /// How often rows may be read or written in one buffer. This bounds the time of an evaluation.
     pub(super) const fn work(&self) -> u64 {
         let work = self.read_rows * if self.policy().reads_in_pages { 20 } else { 5 };
         if work < WORK_MIN { WORK_MIN } else { work }
     }
 }
 
-impl View {
-    /// The error of a view that [is exhausted](Self::is_exhausted).
+impl WriteBuffer {
+    /// The error of a buffer that [is exhausted](Self::is_exhausted).
     pub(super) fn exhausted(&self) -> Reply {
         if self.meter.is_short() {
             return Limit::DataSize.error(format!(
@@ -87,16 +87,16 @@ impl View {
 
 impl Collection<'_> {
     pub(crate) const fn limits(&self) -> &Limits {
-        &self.view.limits
+        &self.buffer.limits
     }
 
-    /// As [`View::check_edited`].
+    /// As [`WriteBuffer::check_edited`].
     pub(crate) fn check_edited(&self, elements: u64) -> Result<(), Reply> {
-        self.view.check_edited(self.kind, elements)
+        self.buffer.check_edited(self.kind, elements)
     }
 
-    /// As [`View::check_read`].
+    /// As [`WriteBuffer::check_read`].
     pub(crate) fn check_read(&self, count: u64) -> Result<(), Reply> {
-        self.view.check_read(count)
+        self.buffer.check_read(count)
     }
 }

@@ -1,11 +1,11 @@
-//! Adds data to a view while a script runs on it (daemon/resp/src/execution/job/demands.rs).
+//! Adds data to a write buffer while a script runs on it (daemon/resp/src/execution/job/demands.rs).
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Cell, Draft, Entry, Needs, Stored, View};
+use super::{Cell, Draft, Entry, Needs, Stored, WriteBuffer};
 use crate::protocol::Reply;
 
 /// The keys and rows that were read for a suspended script. The default is empty, and makes the script guess.
@@ -36,13 +36,13 @@ impl Cell {
     }
 }
 
-impl View {
+impl WriteBuffer {
     /// Whether nothing is known of this key.
     pub(crate) fn lacks(&self, key: &Bytes) -> bool {
         self.cells.get(key).is_none_or(|cell| cell.is_guess)
     }
 
-    /// Whether a supply of these keys would be of use to this view.
+    /// Whether a supply of these keys would be of use to this buffer.
     pub(crate) fn can_take(&self, needs: &Needs) -> bool {
         // Rows that are missed without their key belong to a renamed collection, whose old key must not reappear.
         needs
@@ -50,8 +50,8 @@ impl View {
             .all(|(key, need)| self.cells.get(key).map_or(need.is_guess, |cell| cell.is_extensible(key)))
     }
 
-    /// Whether a read would give a borrower of this view what it has missed. For a key that was not lent, it would omit
-    /// this view's writes. For one that was guessed here, it would hide that the guess is still unconfirmed.
+    /// Whether a read would give a borrower of this buffer what it has missed. For a key that was not lent, it would
+    /// omit this buffer's writes. For one that was guessed here, it would hide that the guess is still unconfirmed.
     pub fn can_supply(&self, needs: &Needs) -> bool {
         needs
             .iter()

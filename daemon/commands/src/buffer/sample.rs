@@ -23,7 +23,7 @@ impl Collection<'_> {
             return Ok(Vec::new());
         }
         self.check_read(count)?;
-        self.view.allocate(count as usize * costs::used_row(self.kind, self.kind.main_index()))?;
+        self.buffer.allocate(count as usize * costs::used_row(self.kind, self.kind.main_index()))?;
         let rows = if 2 * count < len {
             self.draw(count, is_distinct)?
         } else {
@@ -34,14 +34,14 @@ impl Collection<'_> {
         if bytes > limit as u64 {
             return Err(over_limit(&format!("return more than {limit} bytes; use a smaller count")));
         }
-        self.view.meter.allocate(costs::joined_names(self.kind, &rows));
-        self.view.spend(count, bytes).map(|()| rows)
+        self.buffer.meter.allocate(costs::joined_names(self.kind, &rows));
+        self.buffer.spend(count, bytes).map(|()| rows)
     }
 
     fn draw_from_all(&mut self, count: u64, is_distinct: bool) -> Result<Vec<Row>, Reply> {
         let mut rows = self.all()?;
         let draw = |_| {
-            let at = random(&mut self.view.seed, rows.len() as u64) as usize;
+            let at = random(&mut self.buffer.seed, rows.len() as u64) as usize;
             if is_distinct { rows.swap_remove(at) } else { rows[at].clone() }
         };
         Ok((0..count).map(draw).collect())
@@ -49,14 +49,14 @@ impl Collection<'_> {
 
     fn draw(&mut self, count: u64, is_distinct: bool) -> Result<Vec<Row>, Reply> {
         let index = self.kind.main_index();
-        self.view.spend(count, 0)?;
+        self.buffer.spend(count, 0)?;
         // Each draw may miss its row.
-        self.view.allocate(count as usize * costs::SELECTION)?;
+        self.buffer.allocate(count as usize * costs::SELECTION)?;
         self.place(index)?;
         let Some(Draft { stored, pending, .. }) = self.draft() else { return Ok(Vec::new()) };
         let stored = stored.index(index);
         let pending = &pending[index as usize];
-        let mut seed = self.view.seed;
+        let mut seed = self.buffer.seed;
         let mut draws = std::iter::repeat_with(|| pending.draw(stored, random(&mut seed, u64::MAX)));
         let mut rows = Vec::new();
         let mut missed = BTreeSet::new();
@@ -72,10 +72,10 @@ impl Collection<'_> {
             }
         }
         if missed.is_empty() {
-            self.view.seed = seed;
+            self.buffer.seed = seed;
             return Ok(rows);
         }
-        if self.view.journal.is_some() {
+        if self.buffer.journal.is_some() {
             // A script that has drawn before is probably in a loop, which would otherwise take a pass per draw.
             let predicted = (3 * stored.known_rows()).min(PREDICTED_DRAWS_MAX);
             missed.extend(draws.take(predicted).flatten().filter_map(Result::err));

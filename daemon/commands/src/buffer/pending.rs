@@ -151,7 +151,7 @@ impl Pending {
     }
 
     /// Places all changes whose stored ranks are known, and returns the subkeys of the others. The methods below require
-    /// that there are none. It adds to the view's `work`, and stops beyond `work_max`.
+    /// that there are none. It adds to the write buffer's `work`, and stops beyond `work_max`.
     pub(super) fn place(&mut self, stored: &StoredIndex, work: &mut u64, work_max: u64) -> &[Bytes] {
         let mut unplaced = self.unplaced.take().unwrap_or_else(|| {
             let moved = self.changes.iter().filter(|(_, change)| change.existed != change.value.is_some());

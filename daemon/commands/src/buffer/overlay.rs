@@ -1,9 +1,9 @@
-//! Lays a view's writes over a read of the state that they start from (daemon/resp/src/execution/pipelining.rs).
+//! Lays a write buffer's writes over a read of the state that they start from (daemon/resp/src/execution/pipelining.rs).
 
 use bytes::Bytes;
 use haystack_wire::message::rows::Index;
 
-use super::{Cell, Entry, Stored, View};
+use super::{Cell, Entry, Stored, WriteBuffer};
 
 impl Cell {
     /// Whether the key's new state follows from this cell and from any part of the old state.
@@ -17,7 +17,7 @@ impl Cell {
     }
 }
 
-impl View {
+impl WriteBuffer {
     /// The keys that commands have changed.
     pub fn written_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.cells.iter().filter(|(_, cell)| cell.is_written).map(|(key, _)| key)
@@ -28,13 +28,13 @@ impl View {
         self.cells.iter().all(|(key, cell)| !cell.is_written || cell.is_self_contained(key))
     }
 
-    /// Upper bounds on the rows that the view adds to an index of a collection, and on those that it removes.
+    /// Upper bounds on the rows that the buffer adds to an index of a collection, and on those that it removes.
     pub fn churn(&self, key: &Bytes, index: Index) -> [u64; 2] {
         let draft = self.cells.get(key).and_then(|cell| cell.draft.as_ref());
         draft.map_or([0; 2], |draft| draft.pending[index as usize].churn())
     }
 
-    /// What a read of a written key would have found after the view's commit, given what it has found before.
+    /// What a read of a written key would have found after the buffer's commit, given what it has found before.
     pub fn lay_over(
         &self,
         key: &Bytes,
@@ -43,7 +43,7 @@ impl View {
     ) -> Option<(Entry, Option<Stored>)> {
         let cell = self.cells.get(key)?;
         let mut entry = cell.entry.clone()?;
-        // The view's own time to live is as old as its read.
+        // The buffer's own time to live is as old as its read.
         if let Some(old) = old.filter(|_| !cell.has_new_deadline) {
             entry.ttl_ms = old.ttl_ms;
             entry.date = old.date;

@@ -1,9 +1,9 @@
 //! The interface through which commands use a collection.
 //!
-//! The view holds only some of the rows. [`Collection::get`] guesses that an unknown row is absent, and the methods that
-//! need ranks fail instead. Both record a miss, after which the command runs again with more rows. A command therefore
-//! must not panic or loop on inconsistent answers, and should make independent reads before it propagates an error, so
-//! that they are fetched together.
+//! The write buffer holds only some of the rows. [`Collection::get`] guesses that an unknown row is absent, and the
+//! methods that need ranks fail instead. Both record a miss, after which the command runs again with more rows. A
+//! command therefore must not panic or loop on inconsistent answers, and should make independent reads before it
+//! propagates an error, so that they are fetched together.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use haystack_wire::message::rows::{End, Head, Index, Row, Select, Type};
 
 use super::pending::RowChange;
 use super::stored::{FACT_OVERHEAD, count_leading};
-use super::{Draft, Need, View, Write, costs, key_work};
+use super::{Draft, Need, Write, WriteBuffer, costs, key_work};
 use crate::protocol::{Limit, Reply};
 
 /// Rows that a leader compares count as work too, so that a transaction with many searches cannot hold its list for long.
@@ -28,7 +28,7 @@ const DENSE_SHARE: u64 = 3;
 
 /// A key that holds a collection of one type, or nothing. The first write creates the collection.
 pub(crate) struct Collection<'a> {
-    pub(super) view: &'a mut View,
+    pub(super) buffer: &'a mut WriteBuffer,
     pub(super) key: Bytes,
     pub(super) kind: Type,
 }
@@ -40,7 +40,7 @@ pub(crate) fn row_bytes(rows: &[Row]) -> u64 {
 
 impl Collection<'_> {
     pub(super) fn draft(&self) -> Option<&Draft> {
-        self.view.cells.get(&self.key)?.draft.as_deref()
+        self.buffer.cells.get(&self.key)?.draft.as_deref()
     }
 
     pub(crate) fn exists(&self) -> bool {
@@ -64,12 +64,12 @@ impl Collection<'_> {
             .is_none_or(|index| index.known_rows() as u64 == index.len)
     }
 
-    /// The bytes of the rows, without the changes in this view.
+    /// The bytes of the rows, without the changes in this buffer.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.draft().map_or(0, |draft| draft.stored.total_bytes)
     }
 
-    /// The collection's head. Its bytes lack the changes in this view.
+    /// The collection's head. Its bytes lack the changes in this buffer.
     pub(crate) fn summary(&self) -> Head {
         let [names, order] = Index::ALL.map(|index| self.rows(index));
         let metadata = Bytes::copy_from_slice(self.metadata());
@@ -92,7 +92,7 @@ impl Collection<'_> {
 
     /// The value of a row.
     pub(crate) fn get(&mut self, index: Index, subkey: &Bytes) -> Option<Bytes> {
-        let View { cells, misses, work, limits, meter, .. } = &mut *self.view;
+        let WriteBuffer { cells, misses, work, limits, meter, .. } = &mut *self.buffer;
         *work += key_work(&self.key);
         if *work > limits.work() || meter.is_short() {
             return None;
@@ -139,8 +139,8 @@ impl Collection<'_> {
         let mut result = Ok(());
         for subkey in names.map(|name| names::subkey(name)).filter(|it| stored.index(index).get(it).is_none())
         {
-            self.view.meter.hold(costs::SELECTION);
-            self.view.spend(0, 0)?;
+            self.buffer.meter.hold(costs::SELECTION);
+            self.buffer.spend(0, 0)?;
             result = Err(self.interrupt([(Select::Row { index, subkey }, 0)]));
         }
         result
@@ -167,16 +167,16 @@ impl Collection<'_> {
 
     /// The value of a row that probably exists. Unlike [`Self::get`], it fails instead of guessing.
     pub(crate) fn known(&mut self, index: Index, subkey: &Bytes) -> Result<Option<Bytes>, Reply> {
-        let before = self.view.misses.count;
+        let before = self.buffer.misses.count;
         let value = self.get(index, subkey);
-        self.view.spend(0, 0)?;
-        if self.view.misses.count == before { Ok(value) } else { Err(self.view.interrupt()) }
+        self.buffer.spend(0, 0)?;
+        if self.buffer.misses.count == before { Ok(value) } else { Err(self.buffer.interrupt()) }
     }
 
     /// The misses of the key that holds the stored rows.
     fn need(&mut self) -> &mut Need {
         let origin = self.draft().and_then(|draft| draft.origin.clone()).unwrap_or_else(|| self.key.clone());
-        self.view.misses.of(&origin)
+        self.buffer.misses.of(&origin)
     }
 
     /// Records misses that interrupt the command.
@@ -189,24 +189,24 @@ impl Collection<'_> {
         let need = self.need();
         let before = need.selects.len();
         selects.into_iter().for_each(|(select, ahead)| need.select(select, ahead));
-        self.view.misses.count += (need.selects.len() - before) as u64;
-        self.view.interrupt()
+        self.buffer.misses.count += (need.selects.len() - before) as u64;
+        self.buffer.interrupt()
     }
 
     /// Prepares an index for reads by rank.
     pub(super) fn place(&mut self, index: Index) -> Result<(), Reply> {
-        self.view.spend(key_work(&self.key), 0)?;
-        let View { cells, work, limits, meter, .. } = &mut *self.view;
+        self.buffer.spend(key_work(&self.key), 0)?;
+        let WriteBuffer { cells, work, limits, meter, .. } = &mut *self.buffer;
         let Some(draft) = cells.get_mut(&self.key).and_then(|cell| cell.draft.as_deref_mut()) else {
             return Ok(());
         };
         if !meter.has_room(draft.pending[index as usize].unplaced_rows() * costs::PLACED_ROW) {
-            return Err(self.view.exhausted());
+            return Err(self.buffer.exhausted());
         }
         let unplaced = draft.pending[index as usize].place(draft.stored.index(index), work, limits.work());
         let selects: Vec<_> =
             unplaced.iter().map(|subkey| (Select::Rank { index, subkey: subkey.clone() }, 0)).collect();
-        self.view.spend(0, 0)?;
+        self.buffer.spend(0, 0)?;
         if selects.is_empty() { Ok(()) } else { Err(self.interrupt(selects)) }
     }
 
@@ -264,14 +264,14 @@ impl Collection<'_> {
         }
         let count = ranks.end - ranks.start;
         self.check_read(count)?;
-        self.view.meter.allocate(count as usize * costs::used_row(self.kind, index));
-        self.view.spend(count, 0)?;
+        self.buffer.meter.allocate(count as usize * costs::used_row(self.kind, index));
+        self.buffer.spend(count, 0)?;
         self.place(index)?;
         let Some(Draft { stored, pending, cuts, .. }) = self.draft() else { return Ok(Vec::new()) };
         match pending[index as usize].range(stored.index(index), &ranks) {
             Ok(rows) if rows.len() as u64 == count => {
-                self.view.meter.allocate(costs::joined_names(self.kind, &rows));
-                self.view.spend(0, row_bytes(&rows)).map(|()| rows)
+                self.buffer.meter.allocate(costs::joined_names(self.kind, &rows));
+                self.buffer.spend(0, row_bytes(&rows)).map(|()| rows)
             }
             // A wrong guess has this effect, but then the reply is discarded.
             Ok(_) => Err(Limit::Internal.error("ERR the key's rows are inconsistent; delete the key")),
@@ -283,9 +283,9 @@ impl Collection<'_> {
                 }
                 // The job thus waits for its memory, or is refused, before it reads the rows.
                 let expected = stored.least_memory(index, &needed);
-                self.view.check_room(expected)?;
+                self.buffer.check_room(expected)?;
                 self.need().select_rest(select, count, ahead);
-                Err(self.view.interrupt())
+                Err(self.buffer.interrupt())
             }
         }
     }
@@ -297,8 +297,8 @@ impl Collection<'_> {
         let pending = &pending[Index::Order as usize];
         let known = pending.mismatches(stored.index(Index::Order), value, from, skip);
         let (rows, bytes) = pending.comparison_cost(value);
-        self.view.spend(rows + known.unwrap_or(0) / SEARCHED_ROWS_PER_WORK, bytes)?;
-        self.view.misses.searches += u32::from(known.is_err());
+        self.buffer.spend(rows + known.unwrap_or(0) / SEARCHED_ROWS_PER_WORK, bytes)?;
+        self.buffer.misses.searches += u32::from(known.is_err());
         known.map_err(|skip| self.interrupt([(Select::Search { from, skip, value: value.clone() }, 0)]))
     }
 
@@ -308,10 +308,10 @@ impl Collection<'_> {
     }
 
     fn write(&mut self, write: Write) {
-        if !self.view.is_exhausted() && !self.exists() {
+        if !self.buffer.is_exhausted() && !self.exists() {
             self.clear();
         }
-        self.view.apply(&self.key, write);
+        self.buffer.apply(&self.key, write);
     }
 
     fn set(&mut self, index: Index, subkey: Bytes, value: Option<Bytes>, existed: bool) {
@@ -353,6 +353,6 @@ impl Collection<'_> {
 
     /// Removes all rows in constant time, and keeps the metadata and the expiry.
     pub(crate) fn clear(&mut self) {
-        self.view.apply(&self.key, Write::Clear(self.kind));
+        self.buffer.apply(&self.key, Write::Clear(self.kind));
     }
 }

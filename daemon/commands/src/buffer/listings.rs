@@ -1,6 +1,6 @@
 //! `KEYS`, `SCAN`, `DBSIZE` and the flushes in scripts and transactions (daemon/resp/src/execution/job/lister.rs).
 //!
-//! A listing is missed and read like a key. The view then corrects it for its own writes.
+//! A listing is missed and read like a key. The write buffer then corrects it for its own writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use haystack_wire::database::{Database, reserved_prefix};
 use haystack_wire::named_lock;
 use serde::{Deserialize, Serialize};
 
-use super::{Cell, View, costs};
+use super::{Cell, WriteBuffer, costs};
 use crate::glob;
 use crate::protocol::{LimitError, OK, Reply, lowercase, size_of_words};
 
@@ -102,7 +102,7 @@ impl Listing {
     }
 }
 
-impl View {
+impl WriteBuffer {
     /// Runs `KEYS`, `SCAN` or `DBSIZE`.
     pub(crate) fn list(&mut self, listing: &Listing) -> Result<Reply, Reply> {
         let Some(listed) = self.listings.results.get(listing).cloned() else {
@@ -131,7 +131,7 @@ impl View {
         }
     }
 
-    /// Deletes the listed keys, and all others in their scope that the view has. The commands that follow thus find none
+    /// Deletes the listed keys, and all others in their scope that the buffer has. The commands that follow thus find none
     /// of their keys, even if another client has created one since the listing. Named locks stay: the listings omit them.
     pub(crate) fn flush(&mut self, listings: &[Listing]) -> Result<Reply, Reply> {
         // Each key, and whether it is listed.
@@ -164,7 +164,7 @@ impl View {
         Ok(OK)
     }
 
-    /// The names that the view's writes add to a listing, and the number of its keys that they delete.
+    /// The names that the buffer's writes add to a listing, and the number of its keys that they delete.
     fn changed_names(
         &mut self,
         listing: &Listing,
@@ -190,7 +190,7 @@ impl View {
         Ok((created, deleted))
     }
 
-    /// The created names, and the listed ones except those that the view knows to be gone.
+    /// The created names, and the listed ones except those that the buffer knows to be gone.
     fn corrected(
         &mut self,
         listing: &Listing,
@@ -206,7 +206,7 @@ impl View {
         Ok(Reply::Array(listed.iter().filter(remains).chain(&created).cloned().map(Reply::Bulk).collect()))
     }
 
-    /// Copies another view's listings, and the written keys that affect them. Returns the bytes added.
+    /// Copies another buffer's listings, and the written keys that affect them. Returns the bytes added.
     pub(crate) fn borrow_listings(&mut self, lender: &Self) -> usize {
         if lender.listings.is_empty() {
             return 0;

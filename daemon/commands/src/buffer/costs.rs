@@ -6,13 +6,13 @@ use bytes::Bytes;
 use haystack_wire::message::rows::{Index, Row, Type};
 use haystack_wire::unlisted_variant;
 
-/// A key that a view has guessed to be absent, and its miss.
+/// A key that a write buffer has guessed to be absent, and its miss.
 pub(super) const GUESSED_KEY: usize = 384;
 /// A missed row or rank, and its copy in the round that reads it.
 pub const SELECTION: usize = 224;
 /// A row that was read, beyond what it adds to [`Stored::read_bytes`](super::Stored::read_bytes).
 pub const STORED_ROW: usize = 112;
-/// A changed row in the view, and then in the commit.
+/// A changed row in the write buffer, and then in the commit.
 pub const WRITTEN_ROW: usize = 200;
 /// What such a row adds in [`Index::Order`]. Ascending insertions leave the nodes of a tree half empty.
 pub(super) const ORDERED_ROW: usize = 24;
@@ -27,7 +27,7 @@ pub(crate) const REPLY_ELEMENT: usize = 64;
 /// A subkey above this length holds only a part of its name.
 const WHOLE_SUBKEY_BYTES_MAX: usize = 68;
 
-/// A row that a command takes from its view, decodes and returns.
+/// A row that a command takes from its write buffer, decodes and returns.
 pub(super) const fn used_row(kind: Type, index: Index) -> usize {
     match (kind, index) {
         (Type::List, _) => 104,

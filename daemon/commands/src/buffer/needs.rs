@@ -104,7 +104,7 @@ impl Need {
     }
 }
 
-/// The data that commands asked for and the view lacked. Results are provisional while there are misses.
+/// The data that commands asked for and the write buffer lacked. Results are provisional while there are misses.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Misses {
     /// The missing keys and rows.

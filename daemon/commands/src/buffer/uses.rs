@@ -7,7 +7,7 @@ use haystack_wire::database::Database;
 use haystack_wire::message::caches::CacheRules;
 use serde::{Deserialize, Serialize};
 
-use super::View;
+use super::WriteBuffer;
 
 /// The used keys of the databases that have cache rules. The default records nothing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -37,8 +37,8 @@ impl Uses {
     }
 }
 
-impl View {
-    /// Only keys that exist are recorded, so the view's limits bound the record too.
+impl WriteBuffer {
+    /// Only keys that exist are recorded, so the write buffer's limits bound the record too.
     pub fn note_use(&mut self, key: &Bytes) {
         if self.uses.databases & 1 << Database::split(key).0.number() != 0 && self.get(key).is_some() {
             self.uses.keys.insert(key.clone());

@@ -1,4 +1,5 @@
-//! What a view's writes mean for the unacknowledged deliveries of their keys (daemon/resp/src/execution/job/unacked.rs).
+//! What a write buffer's writes mean for the unacknowledged deliveries of their keys
+//! (daemon/resp/src/execution/job/unacked.rs).
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use haystack_wire::internal::unacked_queue;
 use haystack_wire::message::data::{Action, Expiry};
 use haystack_wire::message::rows::Type;
 
-use super::{View, Write};
+use super::{Write, WriteBuffer};
 
 /// What must happen to the deliveries of a key, if it has any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub enum UnackedChange {
 
 pub(crate) type UnackedChanges = BTreeMap<Bytes, UnackedChange>;
 
-impl View {
+impl WriteBuffer {
     /// Call this before the write is applied.
     pub(super) fn note_unacked_change(&mut self, key: &Bytes, write: &Write) {
         if self.unacked_changes.is_none() {
@@ -56,7 +57,7 @@ impl View {
         if *known != UnackedChange::Delete {
             *known = change;
         }
-        // Pops and returns may share this view, so the deliveries that it holds must change in the order of the commands.
+        // Pops and returns may share this buffer, so the deliveries that it holds must change in the order of the commands.
         let prefix = Bytes::from(UNACKED_PREFIX);
         let held = self.cells.with_prefix(&prefix).map_while(|(key, _)| Some((key, unacked_queue(key)?)));
         let held: Vec<_> = held
@@ -90,7 +91,7 @@ impl View {
         self.unacked_changes.iter().flat_map(|changes| changes.keys())
     }
 
-    /// The write that a key of deliveries still needs. The view has changed the ones that it holds.
+    /// The write that a key of deliveries still needs. The buffer has changed the ones that it holds.
     pub fn unacked_action(&self, key: &Bytes) -> Option<Action> {
         let change = self.unacked_changes.as_ref()?.get(unacked_queue(key)?).filter(|_| !self.has(key))?;
         Some(if let UnackedChange::Expire(expiry) = *change {

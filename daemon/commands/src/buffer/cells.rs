@@ -1,5 +1,6 @@
-//! The keys of a view. Each command looks its key up several times, and a queue's keys share long prefixes, which makes a
-//! search tree slow. Clients could make keys collide in a hash table, so the table here is only a shortcut past the search.
+//! The keys of a write buffer. Each command looks its key up several times, and a queue's keys share long prefixes, which
+//! makes a search tree slow. Clients could make keys collide in a hash table, so the table here is only a shortcut past the
+//! search.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
@@ -15,7 +16,7 @@ const SHORTCUTS_PER_KEY: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cells {
     cells: Vec<(Bytes, Cell)>,
-    /// This many leading cells are in the order of their keys. A view is loaded in that order, which needs no tree.
+    /// This many leading cells are in the order of their keys. A buffer is loaded in that order, which needs no tree.
     sorted: usize,
     /// The positions of the other cells.
     positions: BTreeMap<Bytes, usize>,

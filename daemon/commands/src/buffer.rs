@@ -1,4 +1,4 @@
-//! A private, partial copy of the store, on which commands are evaluated.
+//! The write buffer: a private, partial copy of the store, on which commands are evaluated.
 //!
 //! A job reads the heads of its keys, and the rows that each command's definition predicts. Whatever else a command asks
 //! for is a *miss*. The job reads all misses together, and evaluates its commands again in another *pass*. Rows that were
@@ -272,7 +272,7 @@ impl Write {
 
 /// A private copy of some keys and rows, with the changes that commands have made to it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct View {
+pub struct WriteBuffer {
     pub(crate) limits: Limits,
     cells: Cells,
     /// The listings of keys that have been read.
@@ -289,7 +289,7 @@ pub struct View {
     /// The memory that the commands have used.
     #[serde(skip)]
     pub meter: Meter,
-    /// The writes of the running script. Only an interpreter's view has a journal.
+    /// The writes of the running script. Only an interpreter's write buffer has a journal.
     journal: Option<Vec<(Bytes, Write)>>,
     /// The collections that have been empty at some point of the running command.
     emptied: Vec<Bytes>,
@@ -317,8 +317,8 @@ const fn key_work(key: &[u8]) -> u64 {
     key.len() as u64 / (8 * BYTES_PER_WORK)
 }
 
-impl View {
-    /// A view that knows no keys.
+impl WriteBuffer {
+    /// A buffer that knows no keys.
     pub fn new(limits: Limits) -> Self {
         Self { limits, ..Self::default() }
     }
@@ -384,7 +384,7 @@ impl View {
         if cell.entry.as_ref().is_some_and(|entry| entry.kind != Some(kind)) {
             return Err(WRONG_TYPE);
         }
-        Ok(Collection { view: self, key, kind })
+        Ok(Collection { buffer: self, key, kind })
     }
 
     fn draft_mut(&mut self, key: &Bytes) -> Option<&mut Draft> {
@@ -407,7 +407,7 @@ impl View {
         self.cells.get(key).is_some_and(|cell| cell.is_written)
     }
 
-    /// Counts work on rows and bytes, and fails if the view has exceeded its limits.
+    /// Counts work on rows and bytes, and fails if the buffer has exceeded its limits.
     pub(crate) fn spend(&mut self, rows: u64, bytes: u64) -> Result<(), Reply> {
         self.work += rows + bytes / BYTES_PER_WORK;
         if self.is_exhausted() { Err(self.exhausted()) } else { Ok(()) }
@@ -450,9 +450,9 @@ impl View {
         let mut source = self.collection(from.clone(), kind)?;
         let groups = if kind == Type::Stream { source.rows(Index::Names) } else { 0 };
         source.check_edited(source.len() + groups)?;
-        let commit_bytes = source.view.limits.commit_bytes;
+        let commit_bytes = source.buffer.limits.commit_bytes;
         // Pending changes may have removed most of the stored bytes.
-        if source.stored_bytes() > commit_bytes as u64 && !source.view.is_written(from) {
+        if source.stored_bytes() > commit_bytes as u64 && !source.buffer.is_written(from) {
             return Err(over_limit(&format!(
                 "copy too much data: the maximum is {commit_bytes} bytes; copy it in parts, or move it with RENAME to a key \
                  with the same {{hash tag}}"
@@ -570,12 +570,12 @@ impl View {
         self.written_bytes
     }
 
-    /// The number of changes made to the view so far.
+    /// The number of changes made to the buffer so far.
     pub const fn writes(&self) -> u64 {
         self.writes
     }
 
-    /// Whether the view has exceeded its limits, and ignores writes. It must not be committed then.
+    /// Whether the buffer has exceeded its limits, and ignores writes. It must not be committed then.
     #[inline]
     pub const fn is_exhausted(&self) -> bool {
         self.written_bytes > self.limits.written_bytes()
