@@ -28,11 +28,11 @@
 //! | Boot | One run of a durable node |
 //! | Chain hash | A hash of all log entries below an index. Logs with equal hashes agree up to there |
 //! | Fence | A log entry that settles a write's sequence number: it returns the write's reply, or ensures that the write never applies |
-//! | Home | The partition that owns a transaction's highest slot, and decides the transaction |
+//! | Primary partition | The partition that owns a transaction's highest slot, and decides the transaction |
 //! | Large commit | A commit that need not fit one log entry |
 //! | Lock | A transaction's replicated hold on a key. Reads, writes and expiry of the key wait for it |
 //! | Named lock | A key with a time to live that applications use for mutual exclusion |
-//! | Participant | A partition of a transaction other than its home |
+//! | Participant | A partition of a transaction other than its primary |
 //! | Promise | A replica's commitment to reject lower ballots |
 //! | Read round | The exchange by which a majority confirms a leader for the reads that arrived before it |
 //! | Round | One exchange of heartbeats in a group |

@@ -264,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_post_always_lies_in_the_home_partition_of_its_transaction() {
+    fn a_post_always_lies_in_the_primary_partition_of_its_transaction() {
         assert_eq!(slot_of(MAIN_MAILBOX).0, SLOTS - 1);
         let message = Message { channel: Topic::new(TopicKind::Shard, b"c"), payload: "text".into() };
         for (publisher, writer) in
@@ -273,7 +273,7 @@ mod tests {
             let mut transaction = Transaction::single(writer.key(&"k".into()), Action::Delete);
             add_post(&mut transaction, &[(publisher, Publication::Message(message.clone()))], 100).unwrap();
             let (key, _, post) = transaction.post().unwrap();
-            assert_eq!(transaction.home().unwrap().0, key);
+            assert_eq!(transaction.primary().unwrap().0, key);
             assert_eq!(
                 database_of_mailbox(key),
                 Some(if publisher == writer { writer } else { Database::default() })

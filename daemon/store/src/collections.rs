@@ -20,7 +20,7 @@
 //! | Read, watch | An empty value. The watch history records the type, which a watcher gets by repeating the page with `ChangesTyped` |
 //! | Put, delete, CAS by version | Replaces the collection |
 //! | Increment; test of the value in a CAS or a transaction | Fails |
-//! | `Expire`, `Touch` | Keeps the rows. A participant marks its lock, so that the home knows that the key is a collection |
+//! | `Expire`, `Touch` | Keeps the rows. A participant marks its lock, so that the primary partition knows that the key is a collection |
 //! | Scan, listing with values | `Refusal::Collection`, so that no old tool omits a collection silently |
 //!
 //! # Indexes

@@ -132,7 +132,7 @@ impl Keyspace {
 
     /// Like [`Self::lock`], for a key with this deadline that has not expired.
     fn lock_alive(&mut self, key: &[u8], deadline: Option<u64>, lock: &LockRow) {
-        // The home decides on the state that was read under this lock, so the key must not expire meanwhile.
+        // The primary partition decides on the state that was read under this lock, so the key must not expire meanwhile.
         set_scheduled(&mut self.rows, key, deadline, false);
         self.locker.lock(&mut self.rows, key, lock);
     }

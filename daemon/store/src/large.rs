@@ -6,15 +6,15 @@
 //! | Part | 1, commit ID, number, slot | [`Part`] |
 //! | Prefix of a value | 2, commit ID, slot | The fragments that earlier slices have joined |
 //!
-//! An ID ends with its home slot, so each row follows its slot in a split. A part's row is written once, and its version
-//! therefore tells when the part was staged.
+//! An ID ends with its primary slot, so each row follows its slot in a split. A part's row is written once, and its
+//! version therefore tells when the part was staged.
 //!
 //! # The protocol
 //!
-//! The *home* is the partition of the commit's highest slot. `wire/src/message/large.rs` defines the messages.
+//! The *primary partition* owns the commit's highest slot. `wire/src/message/large.rs` defines the messages.
 //!
 //! ```text
-//!  client                      home                                 every partition with keys
+//!  client                      primary                              every partition with keys
 //!    | Open -------------------> record: open
 //!    | Stage, Stage, ... ----------------------------------------->  test and lock keys, store parts
 //!    | Decide -----------------> record: committed
@@ -34,15 +34,15 @@
 //! | A key is tested by the entry that locks it, and stays locked until its last piece is applied. Only a stream's hidden rows may be freed later | All conditions hold at the decision, and no reader sees a partly applied commit |
 //! | Only an open commit can be decided | The parts of an aborted one may have been discarded |
 //! | The decision names a log index for each partition, and parts that were staged later are discarded | A delayed copy of a `Stage` must not be applied again |
-//! | The home keeps a committed record until no slot's owner has parts left | Parts without a record count as aborted |
-//! | A backup waits while a home has a committed record, and delays new decisions meanwhile | A backup ignores parts, which is right only for undecided ones |
+//! | The primary keeps a committed record until no slot's owner has parts left | Parts without a record count as aborted |
+//! | A backup waits while a primary has a committed record, and delays new decisions meanwhile | A backup ignores parts, which is right only for undecided ones |
 //! | A partition does not split while it has a staged move | The rows would end up in another partition |
 //!
 //! # Progress
 //!
-//! The home's leader sends the slices (`daemon/core/src/group/large.rs`). It also aborts a commit that its client has not
-//! renewed for 5 s. A partition reports old parts to their home, which has them discarded if it has no record of the
-//! commit. The home can therefore forget an aborted commit whose partition does not answer.
+//! The primary's leader sends the slices (`daemon/core/src/group/large.rs`). It also aborts a commit that its client has
+//! not renewed for 5 s. A partition reports old parts to their primary, which has them discarded if it has no record of
+//! the commit. The primary can therefore forget an aborted commit whose partition does not answer.
 
 use std::collections::BTreeMap;
 
@@ -65,8 +65,8 @@ const JOINED: u8 = 2;
 const PREFIX_BYTES: usize = 15;
 
 /// Sorts like the ID.
-fn prefix(kind: u8, TransactionId { session, home, .. }: TransactionId) -> Vec<u8> {
-    [&[kind][..], &session.group.0.to_be_bytes(), &session.index.0.to_be_bytes(), &home.0.to_be_bytes()]
+fn prefix(kind: u8, TransactionId { session, primary, .. }: TransactionId) -> Vec<u8> {
+    [&[kind][..], &session.group.0.to_be_bytes(), &session.index.0.to_be_bytes(), &primary.0.to_be_bytes()]
         .concat()
 }
 
@@ -75,7 +75,7 @@ fn id_of(row: &Record<'_>) -> Option<TransactionId> {
     let (index, rest) = rest.split_first_chunk()?;
     let session =
         SessionId { group: GroupId(u32::from_be_bytes(*group)), index: LogIndex(u64::from_be_bytes(*index)) };
-    Some(TransactionId { session, seq: LARGE_SEQ, home: Slot(u16::from_be_bytes(*rest.first_chunk()?)) })
+    Some(TransactionId { session, seq: LARGE_SEQ, primary: Slot(u16::from_be_bytes(*rest.first_chunk()?)) })
 }
 
 fn phase_of(row: &Stored<'_>) -> Option<Phase> {
@@ -84,7 +84,7 @@ fn phase_of(row: &Stored<'_>) -> Option<Phase> {
 
 /// The key of a part's row.
 pub(super) fn part_key(id: TransactionId, part: &Part) -> Vec<u8> {
-    let slot = part.pieces.first().map_or(id.home, |piece| slot_of(&piece.key));
+    let slot = part.pieces.first().map_or(id.primary, |piece| slot_of(&piece.key));
     [&prefix(PART, id)[..], &part.number.to_be_bytes(), &slot.0.to_be_bytes()].concat()
 }
 
@@ -151,12 +151,12 @@ impl<'a> LargeCommits<'a> {
         self.0.table(Table::Parts).range(&[RECORD], None)
     }
 
-    /// The commits whose home this partition is, and whether each is still open.
-    pub fn homed(self) -> impl Iterator<Item = (TransactionId, bool)> {
+    /// The commits whose primary this partition is, and whether each is still open.
+    pub fn recorded(self) -> impl Iterator<Item = (TransactionId, bool)> {
         self.records().filter_map(|row| Some((id_of(&row)?, phase_of(&row)? == Phase::Open)))
     }
 
-    /// The record of a commit whose home this partition is.
+    /// The record of a commit whose primary this partition is.
     pub fn record(self, id: TransactionId) -> Option<CommitRecord> {
         decode_whole(&self.0.row(Table::Parts, &prefix(RECORD, id))?.share(), "commit record").ok()
     }

@@ -43,7 +43,7 @@ pub struct Limits {
     /// Whether a write waits for memory on a node of this partition. Flushed keys and deleted collections are then freed even
     /// if a frozen state needs them.
     pub is_memory_wanted: bool,
-    /// The size of the slices that this replica asks for as the home of a large commit. Tests use tiny ones.
+    /// The size of the slices that this replica asks for as the primary partition of a large commit. Tests use tiny ones.
     pub slice_work: u32,
     /// Deliberate bugs for mutation testing. Empty in production.
     pub mutations: Mutations,

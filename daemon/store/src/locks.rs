@@ -48,13 +48,13 @@ impl Locks<'_> {
         first.or_else(of_unacked).map(|row| row.share_key())
     }
 
-    /// The transactions whose lock timeout has passed at `time`, with their locked keys. The home of a large commit
-    /// releases its locks instead, unless it has left some without parts.
+    /// The transactions whose lock timeout has passed at `time`, with their locked keys. The primary partition of a
+    /// large commit releases its locks instead, unless it has left some without parts.
     pub fn overdue_transactions(self, time: u64) -> BTreeMap<TransactionId, Vec<Bytes>> {
         let mut overdue: BTreeMap<TransactionId, Vec<Bytes>> = BTreeMap::new();
         let staged: BTreeSet<_> = LargeCommits(self.0).staged().collect();
         // A timeout never releases a lock, since its transaction may have committed. It only starts recovery, which asks
-        // the transaction's home partition for the decision.
+        // the transaction's primary partition for the decision.
         for row in self.0.table(Table::Locks).iter(None).filter(|row| leading_number(row.value) <= time) {
             if let Some(id) = holder(&row).filter(|id| !staged.contains(id)) {
                 overdue.entry(id).or_default().push(row.share_key());

@@ -112,7 +112,7 @@ pub(super) fn decisions_of(
 ) -> impl Iterator<Item = (TransactionId, LogIndex, &Bytes)> {
     session.replies.iter().filter_map(move |reply| match &reply.answer {
         Answer::Executed(executed) if Decision::has_updates(&executed.1) => Some((
-            TransactionId { session: id, seq: reply.seq, home: reply.slot },
+            TransactionId { session: id, seq: reply.seq, primary: reply.slot },
             executed.0.index,
             &executed.1,
         )),

@@ -149,7 +149,7 @@ fn made_up_call(kind: u8, index: LogIndex, reader: &mut Reader<'_>) -> Call {
     // Pairs of keys share a slot, so that collections can move between them.
     let key = |byte: u8| Bytes::copy_from_slice(&[b'{', byte & 3, b'}', byte & 4]);
     let session = SessionId { group: GROUP, index: LogIndex(0) };
-    let id = TransactionId { session, seq: u64::from(a >> 6), home: FIRST };
+    let id = TransactionId { session, seq: u64::from(a >> 6), primary: FIRST };
     let expiry = [Expiry::Keep, Expiry::Never, Expiry::After(u64::from(c) + 1)][usize::from(c % 3)];
     let value = Bytes::from(c.to_string());
     let edit = |target: u8| {

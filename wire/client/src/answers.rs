@@ -42,7 +42,7 @@ impl Answered<'_> {
             (&Work::Request(Request::Resolve(Ticket { session, .. }, form)), outcome) => {
                 return self.on_resolved(session, form, outcome);
             }
-            (Work::Commit(_), outcome) => return self.on_home(outcome),
+            (Work::Commit(_), outcome) => return self.on_primary(outcome),
             (Work::Large(_), outcome) => return self.on_large_decision(now, outcome),
             (Work::Forward(_), outcome) => return self.on_forward(now, outcome, retry),
             (Work::Open, Outcome::Opened { session }) => return Step::Opened(*session),
@@ -103,8 +103,8 @@ impl Answered<'_> {
         answer.map_or(Step::Malformed, Step::Answer)
     }
 
-    /// Handles the home partition's reply to a try of a transaction.
-    fn on_home(&mut self, outcome: &mut Outcome) -> Step {
+    /// Handles the primary partition's reply to a try of a transaction.
+    fn on_primary(&mut self, outcome: &mut Outcome) -> Step {
         let group = self.entry.op.group;
         let op = &mut *self.entry.op;
         let Work::Commit(coordinator) = &mut op.work else { return Step::Wait };

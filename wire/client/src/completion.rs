@@ -63,9 +63,9 @@ pub enum Answer {
     /// A transaction was evaluated.
     #[doc(hidden)]
     Executed {
-        /// The transaction's position in its home partition's log, which is the version of the values that it set
+        /// The transaction's position in its primary partition's log, which is the version of the values that it set
         /// there. A transaction that ran as a read saw all entries below this position. A transaction that never
-        /// reached its home has [`UNCOMMITTED`](haystack_wire::message::data::UNCOMMITTED).
+        /// reached its primary has [`UNCOMMITTED`](haystack_wire::message::data::UNCOMMITTED).
         at: Version,
         verdict: Verdict,
     },

@@ -1,7 +1,7 @@
 //! The coordinator of a transaction (docs/internals/partitions.md#transactions).
 //!
-//! Each *try* of a transaction is one operation, routed to the *home* partition, which decides the transaction. A try
-//! reserves a sequence number, waits for the [participants](crate::participants) to lock their keys, and sends
+//! Each *try* of a transaction is one operation, routed to the *primary* partition, which decides the transaction. A
+//! try reserves a sequence number, waits for the [participants](crate::participants) to lock their keys, and sends
 //! `Execute`. Since each try is a new operation, it never receives a reply meant for an earlier try.
 //!
 //! Safety rests on three rules:
@@ -12,17 +12,17 @@
 //!
 //! # The protocol
 //!
-//! The home is the partition that owns the transaction's highest slot. If it owns all keys, the transaction is one
+//! The primary partition owns the transaction's highest slot. If it owns all keys, the transaction is one
 //! `Execute` entry, or one `Read` query if it writes nothing. Otherwise:
 //!
-//! 1. The client reserves a sequence number in its session with the home. That number identifies the transaction.
+//! 1. The client reserves a sequence number in its session with the primary. That number identifies the transaction.
 //! 2. It sends `Prepare` to each participant, which locks its keys, reserves memory for their updates, and returns their
 //!    state.
-//! 3. It sends `Execute` with those states, under the reserved number. The home evaluates the transaction, applies its
-//!    own changes, and stores the participants' updates in the session's cached reply. This entry is the commit point.
-//!    The home takes no locks.
+//! 3. It sends `Execute` with those states, under the reserved number. The primary evaluates the transaction, applies
+//!    its own changes, and stores the participants' updates in the session's cached reply. This entry is the commit
+//!    point. The primary takes no locks.
 //! 4. It sends `Finish` to the participants, which apply their updates and unlock, even when they are full.
-//! 5. Only then does it acknowledge the reply, which lets the home drop the decision.
+//! 5. Only then does it acknowledge the reply, which lets the primary drop the decision.
 //!
 //! Reads, writes and expiry of a locked key wait. A leader holds a waiting request for 50 ms and then refuses it as
 //! `Overloaded`, which every client retries. A decided commit may already have created or deleted a locked key, so a page
@@ -34,12 +34,12 @@
 //! | Fault | What happens |
 //! |---|---|
 //! | `Execute` is unanswered at the deadline | The outcome is reported as unknown. The client fences the number in the background, and sends `Finish` as soon as that fence or the caller's `Resolve` is answered |
-//! | The client dies or stalls | When a lock is overdue, its leader sends `Recover` to the home. That fences the number, so it returns the decision or ensures that there will be none. The leader then finishes its own keys |
-//! | A participant is down for longer than a session lives | A session with unacknowledged updates does not expire. The home's leader sends `Finish` itself, and ends the session when all participants have answered |
+//! | The client dies or stalls | When a lock is overdue, its leader sends `Recover` to the primary. That fences the number, so it returns the decision or ensures that there will be none. The leader then finishes its own keys |
+//! | A participant is down for longer than a session lives | A session with unacknowledged updates does not expire. The primary's leader sends `Finish` itself, and ends the session when all participants have answered |
 //! | A delayed `Prepare` arrives after `Finish` | It takes a new lock, which the client or `Recover` releases. Updates name the entry that took their lock, so they are not applied again |
 //! | A participant splits | Locks follow their keys. The client regroups the keys by the new map |
-//! | The home splits | The reply follows the highest slot. The client fences its number, and starts again if it never applied |
-//! | The home has no majority | The locked keys stay blocked until it has one |
+//! | The primary splits | The reply follows the highest slot. The client fences its number, and starts again if it never applied |
+//! | The primary has no majority | The locked keys stay blocked until it has one |
 //! | A forced recovery loses a decision or a lock | The transaction may be applied in part |
 
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ pub(super) struct Coordinator {
     pub(super) bytes: usize,
     /// The slot range that spans all of the transaction's keys.
     pub(super) slots: SlotRange,
-    /// The slot range of the keys that are not locked in other partitions. The home partition must own this whole
+    /// The slot range of the keys that are not locked in other partitions. The primary partition must own this whole
     /// range.
     pub(super) local: SlotRange,
     pub(super) phase: Phase,
@@ -139,7 +139,7 @@ impl Coordinator {
     pub(super) fn answer_without_keys(&self) -> Option<Answer> {
         self.commit.transaction.keys().next().is_none().then(|| match self.commit.receipts.len() {
             0 => Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(Vec::new()) },
-            // There is no home that could use a receipt.
+            // There is no primary that could use a receipt.
             count => Answer::Unusable((0..count).collect()),
         })
     }
@@ -170,9 +170,9 @@ impl Coordinator {
         is_too_large && !self.is_reading() && self.commit.is_bare()
     }
 
-    /// The key by which the transaction's ticket is routed to its home partition.
-    pub(super) fn home_key(&self) -> Bytes {
-        self.commit.transaction.home().map(|(key, _)| key.clone()).unwrap_or_default()
+    /// The key by which the transaction's ticket is routed to its primary partition.
+    pub(super) fn primary_key(&self) -> Bytes {
+        self.commit.transaction.primary().map(|(key, _)| key.clone()).unwrap_or_default()
     }
 
     /// Encodes the command for the transaction's next attempt.
@@ -203,7 +203,7 @@ impl Coordinator {
         bytes
     }
 
-    /// Updates the try after routing; `fits` says whether its home owns all local keys.
+    /// Updates the try after routing; `fits` says whether its primary owns all local keys.
     pub(super) fn fit(&mut self, fits: bool, may_be_appended: bool) -> Fit {
         match self.phase {
             // One read of one partition is atomic, so it needs neither locks nor a sequence number.
@@ -255,7 +255,7 @@ impl Coordinator {
                 *outcome = Ok(*answer);
                 (participants.unapplied > 0).then_some(Locks::NeedDecision(participants))
             }
-            // The home may commit yet. Unlocking now could lose the participants' share of the updates.
+            // The primary may commit yet. Unlocking now could lose the participants' share of the updates.
             Phase::Executing if may_be_appended => Some(Locks::NeedDecision(participants)),
             // No `Execute` was sent, or all were refused, and this try sends no more.
             _ => Some(Locks::Release(participants)),

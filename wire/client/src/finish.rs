@@ -109,7 +109,7 @@ pub(super) struct Batch {
 }
 
 /// The calls that clean up after transactions. Any of them may be skipped or lost: when a lock times out, its partition
-/// gets the decision from the home, or fences the try.
+/// gets the decision from the primary partition, or fences the try.
 #[derive(Default)]
 pub(super) struct Finishes {
     /// The number of `Finish` calls, background fences, releases and steps of large commits in flight.

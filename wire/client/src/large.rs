@@ -4,7 +4,7 @@
 //! itself. Until then it has no sequence number, so every failure is definite.
 //!
 //! `Decide` uses a sequence number of the client's session, so retries and `Resolve` work as for any write. Its cached
-//! reply names the last slice that wrote in the home slot, which is the new version if there is a single key.
+//! reply names the last slice that wrote in the primary slot, which is the new version if there is a single key.
 //!
 //! If a partition splits before the decision, the client starts again, because the decision's one log index for that
 //! partition would not bound both halves. A partition that begins a new history may have lost parts. The commit then
@@ -57,7 +57,7 @@ const REPETITION_TIME_MAX: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 pub(super) struct Run {
     parts: Vec<Planned>,
-    home_key: Bytes,
+    primary_key: Bytes,
     limit: PartSize,
     is_draining: bool,
     /// The turn on scopes that the commit uses, and the unsent checks of that turn.
@@ -145,7 +145,7 @@ impl Run {
     pub(super) fn new(mut commit: LargeCommit, limit: PartSize, timeout: Duration) -> Result<Self, Error> {
         let is_draining = commit.is_draining;
         let (turn, checks) = commit.turn.take().unzip();
-        let (parts, home_key) = parts::plan(commit, limit).ok_or_else(|| {
+        let (parts, primary_key) = parts::plan(commit, limit).ok_or_else(|| {
             let rule =
                 "a large commit needs a key, and allows each key one condition on its version and one write";
             Error::Invalid(rule.to_owned())
@@ -153,7 +153,7 @@ impl Run {
         let bytes = parts.iter().map(|planned| planned.size.bytes).sum();
         Ok(Self {
             parts,
-            home_key,
+            primary_key,
             limit,
             is_draining,
             turn,
@@ -179,8 +179,8 @@ impl Run {
         now < self.advanced_at + REPETITION_TIME_MAX
     }
 
-    pub(super) const fn home_key(&self) -> &Bytes {
-        &self.home_key
+    pub(super) const fn primary_key(&self) -> &Bytes {
+        &self.primary_key
     }
 
     pub(super) const fn is_deciding(&self) -> bool {
@@ -192,8 +192,13 @@ impl Run {
         Some(LargeCall::Decide { session, seq, ack_below, id: self.attempt.id?, shares }.to_command())
     }
 
-    fn home_step(&self, parent: Option<Key>, call: &LargeCall) -> LargeStep {
-        LargeStep { parent, share: None, slots: single(slot_of(&self.home_key)), command: call.to_command() }
+    fn primary_step(&self, parent: Option<Key>, call: &LargeCall) -> LargeStep {
+        LargeStep {
+            parent,
+            share: None,
+            slots: single(slot_of(&self.primary_key)),
+            command: call.to_command(),
+        }
     }
 
     /// If a partition has started a new history during this attempt, and so may have lost parts, returns that history.
@@ -225,7 +230,7 @@ impl Run {
         self.attempt.shares = shares.into_values().collect();
         self.attempt.shares.sort_by_key(|staging| staging.share.slots.first);
         let slots = self.attempt.shares.iter().map(|staging| staging.share.slots).collect();
-        Ok(self.home_step(Some(key), &LargeCall::Open { home: slot_of(&self.home_key), slots }))
+        Ok(self.primary_step(Some(key), &LargeCall::Open { primary: slot_of(&self.primary_key), slots }))
     }
 
     /// The next `Stage`, if the window has room. The first travels alone, so that a commit that must wait for a lock
@@ -286,9 +291,9 @@ impl Run {
             return self.begin(key, map).map(Some);
         }
         let Some(id) = self.attempt.id.filter(|_| self.attempt.next_renewal <= now) else { return Ok(None) };
-        // A lost renewal is safe: at worst the home aborts the commit, and its decision then never applies.
+        // A lost renewal is safe: at worst the primary aborts the commit, and its decision then never applies.
         self.attempt.next_renewal = now + RENEWAL_PERIOD;
-        Ok(Some(self.home_step(None, &LargeCall::Renew { id })))
+        Ok(Some(self.primary_step(None, &LargeCall::Renew { id })))
     }
 
     /// When the commit must be advanced, if no call is answered before.
@@ -360,17 +365,17 @@ impl Run {
 
     /// Gives up the attempt. Returns its calls in flight, and the `Abort` that frees its parts and locks.
     pub(super) fn abandon(&mut self) -> (Vec<Key>, Option<LargeStep>) {
-        // The home's log orders the `Abort` and any decision under way, and only the first takes effect. The next attempt
-        // opens another ID, so delayed calls of this one cannot reach it.
+        // The primary's log orders the `Abort` and any decision under way, and only the first takes effect. The next
+        // attempt opens another ID, so delayed calls of this one cannot reach it.
         let Attempt { id, steps, .. } = core::mem::take(&mut self.attempt);
-        (steps, id.map(|id| self.home_step(None, &LargeCall::Abort { id })))
+        (steps, id.map(|id| self.primary_step(None, &LargeCall::Abort { id })))
     }
 
     /// The outcome for the caller, after the commit's operation has ended with `outcome`.
     pub(super) fn conclude(&self, outcome: Result<Answer, Error>) -> Result<Answer, Error> {
         match (outcome, self.attempt.decided) {
-            // The home applies a decided commit without its client, and the locks hide what is still missing. Within one
-            // partition the caller may need the final version, so a timeout stays an outcome to resolve.
+            // The primary applies a decided commit without its client, and the locks hide what is still missing. Within
+            // one partition the caller may need the final version, so a timeout stays an outcome to resolve.
             (Err(error), Some((at, _))) if error.is_definite() || self.attempt.shares.len() > 1 => {
                 Ok(committed(at))
             }

@@ -186,7 +186,7 @@ impl Op {
         if is_stage && self.run().is_some_and(|run| run.is_advancing(now)) {
             self.note_progress(now);
         }
-        // The decision is valid only in the history in which the home has its parts.
+        // The decision is valid only in the history in which the primary partition has its parts.
         if self.work.needs_session()
             && let Some(bound) = &mut self.bound
         {
@@ -209,7 +209,7 @@ impl Op {
 
     /// The ticket of this write, once it has a sequence number. For a `Resolve`, the ticket being resolved.
     pub(super) fn ticket(&self) -> Option<Ticket> {
-        let Some(key) = self.work.home_key() else { return self.work.resolves().cloned() };
+        let Some(key) = self.work.primary_key() else { return self.work.resolves().cloned() };
         let (session, seq) = self.session?;
         Some(Ticket { cluster: self.bound?.cluster, session, seq, key })
     }

@@ -1,4 +1,4 @@
-//! The partitions of a transaction other than its home, and the state of the locks in them.
+//! The partitions of a transaction other than its primary, and the state of the locks in them.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -51,14 +51,14 @@ pub(super) struct Requested {
     fetches_values: bool,
 }
 
-/// The locks that one try of a transaction takes outside its home partition.
+/// The locks that one try of a transaction takes outside its primary partition.
 #[derive(Debug)]
 pub(super) struct Participants {
     pub(super) id: TransactionId,
     pub(super) cluster: ClusterId,
     pub(super) locking: Locking,
     timeout_ms: u32,
-    /// All of the transaction's keys, including those in the home partition. They are sorted by slot, which is the
+    /// All of the transaction's keys, including those in the primary partition. They are sorted by slot, which is the
     /// locking order.
     keys: Vec<Planned>,
     /// The index in `keys` at which the next `Prepare` starts.
@@ -169,7 +169,7 @@ impl Participants {
         }
     }
 
-    /// The number of partitions that own the transaction's keys, including its home.
+    /// The number of partitions that own the transaction's keys, including its primary.
     pub(super) fn partitions(&self, map: &PartitionMap) -> usize {
         self.keys.chunk_by(|a, b| map.group_of(a.slot) == map.group_of(b.slot)).count()
     }
@@ -215,11 +215,11 @@ impl Participants {
         self.next = self.keys.iter().take_while(|planned| planned.granted.is_some()).count();
     }
 
-    /// The range of `keys` to lock next, or `None` if all remaining keys are in the home partition.
+    /// The range of `keys` to lock next, or `None` if all remaining keys are in the primary partition.
     pub(super) fn next_keys(&self, map: &PartitionMap) -> Option<Range<usize>> {
         let start = self.next;
         let last = map.partition_of(self.keys[start].slot)?.last;
-        (last < self.id.home).then(|| start..self.keys.partition_point(|planned| planned.slot <= last))
+        (last < self.id.primary).then(|| start..self.keys.partition_point(|planned| planned.slot <= last))
     }
 
     pub(super) fn prepare(

@@ -73,7 +73,8 @@ pub(super) fn next_call(
     let participants = coordinator.participants.as_ref()?;
     let range = participants.next_keys(map);
     if participants.preparing.is_empty() && range.is_none() {
-        // Every key outside the home is locked, so the values that `Execute` carries are current when it applies.
+        // Every key outside the primary partition is locked, so the values that `Execute` carries are current when it
+        // applies.
         coordinator.local.first = participants.next_slot();
         coordinator.phase = Phase::Executing;
         op.state = State::Idle;

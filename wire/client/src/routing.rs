@@ -276,7 +276,7 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
         // The fence and the write go through one log, so the first of them decides. The reply is that of an earlier
         // attempt, or else shows that none can apply.
         (work, Some((session, seq))) if op.is_fencing => {
-            RequestBody::Command(fence(session, seq, &work.home_key().unwrap_or_default()))
+            RequestBody::Command(fence(session, seq, &work.primary_key().unwrap_or_default()))
         }
         (Work::Request(data::Request::Write(write)), Some((session, seq))) => {
             let request = WriteRequest { id, group, history, session, seq, ack_below, write };

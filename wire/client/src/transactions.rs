@@ -58,9 +58,9 @@ impl Transactions {
     ) -> Option<Step> {
         let (session, seq) = entry.op.session?;
         let coordinator = entry.op.coordinator().filter(|coordinator| coordinator.is_new())?;
-        let SlotRange { first, last: home } = coordinator.slots;
+        let SlotRange { first, last: primary } = coordinator.slots;
         // Partitions are ranges of slots, so one that has both ends has all keys, and its log orders the transaction.
-        if first == home || map.group_of(first) == map.group_of(home) {
+        if first == primary || map.group_of(first) == map.group_of(primary) {
             coordinator.phase = Phase::Executing;
             return None;
         }
@@ -70,8 +70,8 @@ impl Transactions {
             self.deferred.push_back(entry.key);
             return Some(Step::Wait);
         }
-        // The ID names the home and the sequence number, so a participant can fence the try without this client.
-        let id = TransactionId { session, seq, home };
+        // The ID names the primary partition and the sequence number, so a participant can fence the try without this client.
+        let id = TransactionId { session, seq, primary };
         let commit = &coordinator.commit;
         let mut participants = Participants::new(id, &commit.transaction, commit.is_overwrite, map);
         let partitions = participants.partitions(map);
@@ -148,7 +148,7 @@ pub(super) fn near_recovery(now: Instant, key: Key, ops: &mut Ops) -> Option<Key
 /// Stores the verdict of a try that has participants, and returns the try's previous state.
 pub(super) fn decide(mut entry: Entry<'_>, at: Version, verdict: Verdict, ledger: &mut Ledger) -> State {
     if let Some(coordinator) = entry.op.coordinator() {
-        // The decision is in the home's log, so the caller may act on it before the participants have their updates.
+        // The decision is in the primary's log, so the caller may act on it before the participants have their updates.
         if coordinator.commit.is_optimistic && matches!(verdict, Verdict::Then(_)) {
             ledger.decided.push_back(coordinator.id.unwrap_or(entry.key.id()));
         }

@@ -98,7 +98,7 @@ impl Work {
             Self::Request(Request::Scope(request)) => Some(request.slots),
             Self::Commit(coordinator) => Some(coordinator.local),
             Self::Part(part) => Some(part.slots),
-            Self::Large(run) => of_key(run.home_key()),
+            Self::Large(run) => of_key(run.primary_key()),
             Self::LargeStep(step) => Some(step.slots),
             Self::Request(_) | Self::Open | Self::Close => self.scanned(),
         };
@@ -106,14 +106,14 @@ impl Work {
     }
 
     /// For a write, the key by which its fence is routed.
-    pub(super) fn home_key(&self) -> Option<Bytes> {
+    pub(super) fn primary_key(&self) -> Option<Bytes> {
         Some(match self {
             Self::Request(Request::Write(write)) => write.key().clone(),
             Self::Request(Request::Add(write)) => write.key.clone(),
             // Any key of the slot will do.
             Self::Request(Request::Flush(flush)) => Bytes::copy_from_slice(&unacked_tag(flush.slot)),
-            Self::Commit(coordinator) => coordinator.home_key(),
-            Self::Large(run) => run.home_key().clone(),
+            Self::Commit(coordinator) => coordinator.primary_key(),
+            Self::Large(run) => run.primary_key().clone(),
             Self::Forward(forward) => forward.key.clone(),
             _ => return None,
         })

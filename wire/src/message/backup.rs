@@ -74,7 +74,7 @@ pub enum Step {
         /// About how many bytes to return.
         limit: u32,
     },
-    /// Asks a transaction's home partition for the decision in its frozen state. Answered by
+    /// Asks a transaction's primary partition for the decision in its frozen state. Answered by
     /// [`BackupReply::Updates`].
     Resolve {
         /// The transaction.

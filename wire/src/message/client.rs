@@ -209,7 +209,7 @@ pub enum Outcome {
     Refused(Refusal),
     /// A transaction was evaluated at `at`, now or when it was first tried.
     Executed {
-        /// The version of the values that it set in its home partition.
+        /// The version of the values that it set in its primary partition.
         at: Version,
         /// An encoded [`Decision`](super::data::Decision), as its session remembers it, or the
         /// [reply](super::forward::wrap_reply) to a forwarded command.

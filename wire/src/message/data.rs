@@ -71,13 +71,13 @@ pub struct Item {
 /// Identifies a transaction across partitions by the session and sequence number of its [`Call::Execute`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionId {
-    /// A session of the home partition.
+    /// A session of the primary partition.
     pub session: SessionId,
     /// The sequence number in that session.
     pub seq: u64,
-    /// The highest slot among the transaction's keys. The partition that owns it is the transaction's home,
+    /// The highest slot among the transaction's keys. The partition that owns it is the transaction's primary,
     /// which decides the outcome.
-    pub home: Slot,
+    pub primary: Slot,
 }
 
 /// A key to lock or read.
@@ -122,7 +122,7 @@ impl Locked {
     /// A bit that no group ID has.
     const COLLECTION: u32 = 1 << 31;
 
-    /// Tells the home partition that the key's empty value stands for a collection. The mark is a bit of the lock's
+    /// Tells the primary partition that the key's empty value stands for a collection. The mark is a bit of the lock's
     /// group, because clients of earlier releases could not pass on a new field.
     #[must_use]
     pub const fn marked_as_collection(mut self) -> Self {
@@ -241,7 +241,7 @@ pub enum Call {
     Prepare {
         /// The transaction.
         id: TransactionId,
-        /// How long to hold the locks before asking the transaction's home partition for the decision. The home
+        /// How long to hold the locks before asking the transaction's primary partition for the decision. The primary
         /// partition aborts the transaction if it is still undecided.
         timeout_ms: u32,
         /// Bytes of the keys and values that the transaction may add here, for the memory limit.
@@ -258,7 +258,7 @@ pub enum Call {
         /// Keys to unlock unchanged.
         unchanged: Vec<Bytes>,
     },
-    /// Asks a transaction's home partition for its decision, and aborts the transaction if there is none.
+    /// Asks a transaction's primary partition for its decision, and aborts the transaction if there is none.
     /// Answered by [`Response::Recovered`].
     Recover {
         /// The transaction.

@@ -20,7 +20,7 @@ pub const STAGED_BYTES_MAX: usize = 1 << 20;
 /// A slice begins no further part after this much work, where 512 bytes count as a piece. Its changes then fit one reply to
 /// a watcher.
 pub const SLICE_WORK_MAX: u32 = 2048;
-/// A home aborts an open commit that its client has not renewed for this long.
+/// A primary partition aborts an open commit that its client has not renewed for this long.
 pub const OPEN_TIMEOUT_MS: u64 = 5000;
 /// The sequence number in the ID of every large commit. No session uses it.
 pub const LARGE_SEQ: u64 = 0;
@@ -178,7 +178,7 @@ pub enum Phase {
     Aborted,
 }
 
-/// What a home stores about a commit, until no partition has parts of it.
+/// What a primary stores about a commit, until no partition has parts of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitRecord {
     /// The commit's state.
@@ -193,10 +193,10 @@ pub struct CommitRecord {
 /// number 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LargeCall {
-    /// Creates a commit's record in its home. Answered by [`LargeReply::Opened`].
+    /// Creates a commit's record in its primary. Answered by [`LargeReply::Opened`].
     Open {
         /// The slot whose owner decides the commit.
-        home: Slot,
+        primary: Slot,
         /// The slots that will have parts, by partition.
         slots: Vec<SlotRange>,
     },
@@ -220,7 +220,7 @@ pub enum LargeCall {
     /// Commits, if the commit is still open and the sequence number unused. Answered by [`LargeReply::Applying`] until
     /// all parts are applied, and then like a [`Call::Execute`](super::data::Call::Execute) without results.
     Decide {
-        /// A session of the home.
+        /// A session of the primary.
         session: SessionId,
         /// The sequence number in that session.
         seq: u64,
@@ -236,8 +236,8 @@ pub enum LargeCall {
         /// The commit.
         id: TransactionId,
     },
-    /// Tells a home that a partition has old parts. If the commit has ended, the home has them discarded. Answered by
-    /// [`LargeReply::Done`].
+    /// Tells a primary that a partition has old parts. If the commit has ended, the primary has them discarded.
+    /// Answered by [`LargeReply::Done`].
     Report {
         /// The commit.
         id: TransactionId,
@@ -252,7 +252,7 @@ pub enum LargeCall {
         share: Share,
         /// The size of the slice, in pieces and rows. At most [`SLICE_WORK_MAX`] count.
         work: u32,
-        /// Repeated in the reply, so that the home can ignore the replies to earlier slices.
+        /// Repeated in the reply, so that the primary can ignore the replies to earlier slices.
         serial: u32,
     },
     /// Removes the record of a closed commit that has no parts left. Only leaders propose it.
@@ -341,7 +341,7 @@ pub enum LargeReply {
 }
 
 tagged!(LargeCall {
-    1 => Open { home: Plain, slots: PER_PARTITION },
+    1 => Open { primary: Plain, slots: PER_PARTITION },
     2 => Renew { id: Plain },
     3 => Stage { is_draining: Flag, id: Plain, growth: Amount, parts: PER_STAGE },
     4 => Decide { session: Plain, seq: Counter, ack_below: Counter, id: Plain, shares: PER_PARTITION },

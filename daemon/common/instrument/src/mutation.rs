@@ -347,13 +347,13 @@ mutations! {
         StageUntested,
         /// A key is unlocked by its first piece instead of its last.
         PieceUnlocksEarly,
-        /// A home decides a commit that it has aborted.
+        /// A primary partition decides a commit that it has aborted.
         AbortedCommitDecided,
         /// A slice applies parts that were staged after the decision.
         LatePartApplied,
-        /// A home forgets a commit after its first slice.
+        /// A primary partition forgets a commit after its first slice.
         CommitForgottenEarly,
-        /// A backup freezes a home whose commit is partly applied.
+        /// A backup freezes a primary partition whose commit is partly applied.
         BackupDuringCommit,
         /// A partition splits although it has a staged move.
         SplitDuringMove,

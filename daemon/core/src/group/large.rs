@@ -31,7 +31,7 @@ const REPORT_PERIOD: Duration = Duration::from_secs(1);
 const ACTIVE_TIME: Duration = Duration::from_millis(1500);
 /// The pause after a slice. It ends the loop iteration, or a node without peers would apply a whole commit at once.
 const SLICE_PAUSE: Duration = Duration::from_micros(1);
-/// The most slices that a home has in flight. A node may lead all of their partitions.
+/// The most slices that a primary partition has in flight. A node may lead all of their partitions.
 const SLICES_MAX: usize = 2;
 /// How often a slice that only discards parts is repeated without an answer.
 const DISCARD_REPEATS_MAX: u32 = 8;
@@ -57,7 +57,7 @@ struct Task {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Homed {
+enum Recorded {
     Open { renewed: Instant },
     Closed { slices: u64, forgotten: Option<Instant> },
 }
@@ -65,7 +65,7 @@ enum Homed {
 #[derive(Debug, Default)]
 pub(super) struct LargeCommits {
     /// The commits whose records this partition has.
-    homed: BTreeMap<TransactionId, Homed>,
+    recorded: BTreeMap<TransactionId, Recorded>,
     tasks: VecDeque<Task>,
     /// The commits with parts here, and when to report each.
     reports: BTreeMap<TransactionId, Instant>,
@@ -80,7 +80,7 @@ pub(super) struct LargeCommits {
 }
 
 impl LargeCommits {
-    /// Whether a commit is making progress here. A partition that only waits for the others still hears from the home.
+    /// Whether a commit is making progress here. A partition that only waits for the others still hears from the primary.
     pub(super) fn is_active(&self, now: Instant) -> bool {
         now < self.active_until
     }
@@ -128,19 +128,22 @@ impl LargeCommits {
         self.active_until = cx.now + ACTIVE_TIME;
         let call = large_call(command).as_ref().and_then(LargeCall::of);
         if let Some(LargeCall::Renew { id } | LargeCall::Decide { id, .. }) = &call
-            && let Some(Homed::Open { renewed }) = self.homed.get_mut(id)
+            && let Some(Recorded::Open { renewed }) = self.recorded.get_mut(id)
         {
             *renewed = cx.now;
         }
         if let Some(LargeCall::Decide { session, seq, id, .. }) = call {
             let commits = cx.replica.store().map(|store| store.large_commits());
             if let Some(at) = commits.and_then(|commits| commits.decided_at(id, session, seq)) {
-                let progress =
-                    if let Some(Homed::Closed { slices, .. }) = self.homed.get(&id) { *slices } else { 0 };
+                let progress = if let Some(Recorded::Closed { slices, .. }) = self.recorded.get(&id) {
+                    *slices
+                } else {
+                    0
+                };
                 cx.reply(reply_to, request, LargeReply::Applying { at, progress }.into());
                 return Handled::Taken;
             }
-            if cx.now < self.paused_until && self.homed.contains_key(&id) {
+            if cx.now < self.paused_until && self.recorded.contains_key(&id) {
                 return cx.refuse(reply_to, request, Refusal::Overloaded);
             }
         }
@@ -165,7 +168,7 @@ impl LargeCommits {
         else {
             return;
         };
-        if let Some(Homed::Closed { slices, .. }) = self.homed.get_mut(&id) {
+        if let Some(Recorded::Closed { slices, .. }) = self.recorded.get_mut(&id) {
             *slices += 1;
         }
         self.next_slice.get_or_insert(now + SLICE_PAUSE);
@@ -180,7 +183,7 @@ impl LargeCommits {
 
     #[inline]
     pub(super) fn has_work(&self, replica: &Replica) -> bool {
-        (!self.homed.is_empty()
+        (!self.recorded.is_empty()
             || !self.reports.is_empty()
             || replica.store().is_some_and(|it| !it.large_commits().is_empty()))
             && replica.is_settled()
@@ -208,21 +211,21 @@ impl LargeCommits {
 
     fn follow_records(&mut self, cx: &Context<'_>) {
         let Some(commits) = cx.replica.store().map(|store| store.large_commits()) else { return };
-        let mut before = std::mem::take(&mut self.homed);
-        for (id, is_open) in commits.homed() {
-            let homed = match before.remove(&id) {
+        let mut before = std::mem::take(&mut self.recorded);
+        for (id, is_open) in commits.recorded() {
+            let recorded = match before.remove(&id) {
                 // A new leader does not know when the client last renewed, and so grants the full timeout.
-                None if is_open => Homed::Open { renewed: cx.now },
+                None if is_open => Recorded::Open { renewed: cx.now },
                 // Slices start only from a closed record in the applied state, whose outcome no later leader can
                 // change.
-                None | Some(Homed::Open { .. }) if !is_open => {
+                None | Some(Recorded::Open { .. }) if !is_open => {
                     let shares = commits.record(id).into_iter().flat_map(|record| record.shares);
                     self.tasks.extend(shares.map(|share| Task { id, share, serial: 0, state: State::Ready }));
-                    Homed::Closed { slices: 0, forgotten: None }
+                    Recorded::Closed { slices: 0, forgotten: None }
                 }
-                known => known.unwrap_or(Homed::Open { renewed: cx.now }),
+                known => known.unwrap_or(Recorded::Open { renewed: cx.now }),
             };
-            self.homed.insert(id, homed);
+            self.recorded.insert(id, recorded);
         }
         if !before.is_empty() {
             self.tasks.retain(|task| !before.contains_key(&task.id));
@@ -230,8 +233,8 @@ impl LargeCommits {
     }
 
     fn abort_idle(&self, cx: &mut Context<'_>) {
-        for (&id, homed) in &self.homed {
-            if matches!(homed, Homed::Open { renewed } if *renewed + OPEN_TIMEOUT <= cx.now) {
+        for (&id, recorded) in &self.recorded {
+            if matches!(recorded, Recorded::Open { renewed } if *renewed + OPEN_TIMEOUT <= cx.now) {
                 // A timeout only proposes the abort. If a `Decide` precedes it in the log, it has no effect.
                 propose(cx, &LargeCall::Abort { id });
             }
@@ -248,7 +251,7 @@ impl LargeCommits {
         self.reports = store.large_commits().staged().map(due).collect();
         for (&id, due) in self.reports.iter_mut().filter(|(_, due)| **due <= now) {
             *due = now + REPORT_PERIOD;
-            send(cx, id.home, &LargeCall::Report { id, slots });
+            send(cx, id.primary, &LargeCall::Report { id, slots });
         }
     }
 
@@ -274,8 +277,8 @@ impl LargeCommits {
                 &LargeCall::HidingSlice { id: *id, share: *share, work, serial: *serial },
             );
         }
-        // Aborted commits of an unavailable partition would use up the home's records. Forgetting them is safe, since parts
-        // without a record count as aborted, and the partition reports them when it returns.
+        // Aborted commits of an unavailable partition would use up the primary's records. Forgetting them is safe, since
+        // parts without a record count as aborted, and the partition reports them when it returns.
         self.tasks.retain(|task| {
             task.share.below > LogIndex::ZERO
                 || !matches!(task.state, State::Overdue(_, DISCARD_REPEATS_MAX..))
@@ -283,9 +286,9 @@ impl LargeCommits {
     }
 
     fn forget_finished(&mut self, cx: &mut Context<'_>) {
-        for (&id, homed) in &mut self.homed {
+        for (&id, recorded) in &mut self.recorded {
             // Parts without a record count as aborted, so the record stays until every share has been finished.
-            if let Homed::Closed { slices, forgotten } = homed
+            if let Recorded::Closed { slices, forgotten } = recorded
                 && forgotten.is_none_or(|at| at + PERIOD <= cx.now)
                 && (self.tasks.iter().all(|task| task.id != id)
                     || mutated!(cx.replica, CommitForgottenEarly) && *slices > 0)

@@ -49,16 +49,16 @@ impl Resolver {
         }
     }
 
-    /// Asks each overdue transaction's home partition for its decision.
+    /// Asks each overdue transaction's primary partition for its decision.
     fn recoveries(&mut self, store: &Store, time: u64) -> Vec<(Slot, Call)> {
         // A participant must not release an overdue lock by itself, since the transaction may have committed. A wrong
-        // timeout is harmless: at worst the home aborts a transaction that was only slow.
+        // timeout is harmless: at worst the primary aborts a transaction that was only slow.
         self.overdue = store.locks().overdue_transactions(time);
         let next = self.overdue.range(after(self.last_transaction));
         let ids: Vec<TransactionId> = next.map(|(id, _)| *id).take(CALLS_MAX).collect();
         self.last_transaction =
             ids.last().copied().filter(|last| Some(last) != self.overdue.keys().next_back());
-        ids.into_iter().map(|id| (id.home, Call::Recover { id })).collect()
+        ids.into_iter().map(|id| (id.primary, Call::Recover { id })).collect()
     }
 
     /// The calls that deliver idle sessions' unconfirmed updates, and the sessions with nothing left to deliver. Each
@@ -131,8 +131,8 @@ impl Resolver {
     pub(super) fn handle_response(&mut self, replica: &Replica, response: Response) -> Option<Call> {
         match response {
             Response::Recovered { id, updates } => {
-                // The home's answer is final, so it is valid however late it arrives. `finish_call` keeps only the keys
-                // that the transaction still holds.
+                // The primary's answer is final, so it is valid however late it arrives. `finish_call` keeps only the
+                // keys that the transaction still holds.
                 let keys = self.overdue.remove(&id).unwrap_or_default();
                 return replica.store()?.locks().finish_call(id, updates, keys);
             }

@@ -490,10 +490,10 @@ impl Backend {
         if rows < LARGE_ROWS_MIN || deadline.attempt <= self.now {
             return self.start(owner, commit.into(), deadline);
         }
-        let home = commit.transaction.home().and_then(|(key, _)| self.partition(key));
+        let primary = commit.transaction.primary().and_then(|(key, _)| self.partition(key));
         // A commit that started just before its deadline would probably end with an unknown outcome.
         let until = deadline.attempt - deadline.attempt.saturating_since(self.now) / 3;
-        self.large_edits.push(owner, home, rows, until, (commit, deadline));
+        self.large_edits.push(owner, primary, rows, until, (commit, deadline));
         self.start_large_edits();
         None
     }

@@ -10,6 +10,6 @@ pub(crate) struct Footprint {
     pub(crate) has_reads: bool,
     /// The keys of read-only commands as they were before the commit, each with whether the commit changes it.
     pub(crate) reads: Vec<(CachedKey, bool)>,
-    /// The commit's entry in its home partition.
+    /// The commit's entry in its primary partition.
     pub(crate) commit: Option<Version>,
 }

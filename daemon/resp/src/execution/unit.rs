@@ -460,10 +460,10 @@ impl Unit {
     }
 
     /// A key of the partition that decides the unit's transaction.
-    pub(super) fn home_key(&self) -> Option<&Bytes> {
-        let mut home = None;
-        self.for_each_place(|key| home = home.max(Some((slot_of(key), key))));
-        home.map(|(_, key)| key)
+    pub(super) fn primary_key(&self) -> Option<&Bytes> {
+        let mut primary = None;
+        self.for_each_place(|key| primary = primary.max(Some((slot_of(key), key))));
+        primary.map(|(_, key)| key)
     }
 
     /// One of the unit's keys that lies in a lost partition.
@@ -476,7 +476,7 @@ impl Unit {
     /// A key whose partition is probably unreachable.
     pub(super) fn unreachable_key(&self, backend: &Backend) -> Option<&Bytes> {
         match &backend.health {
-            health if health.is_out_of_touch => self.home_key(),
+            health if health.is_out_of_touch => self.primary_key(),
             health => health.has_lost().then(|| self.lost_key(backend))?,
         }
     }
@@ -512,7 +512,7 @@ impl Unit {
         match &map.partitions[..] {
             [only] => Some(only.group),
             _ if self.spans_partitions(map) => None,
-            _ => backend.partition(self.home_key()?),
+            _ => backend.partition(self.primary_key()?),
         }
     }
 

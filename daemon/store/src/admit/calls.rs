@@ -113,14 +113,14 @@ impl Admitter<'_> {
                     Change::Patch(patch) => Some(patch.growth),
                     _ => None,
                 });
-                // No home partition decides on this many rows, or on this much padding.
+                // No primary partition decides on this many rows, or on this much padding.
                 if rows > EDITED_ROWS_MAX || padded.sum::<usize>() > TRANSACTION_BYTES_MAX {
                     return Err(Refusal::Malformed);
                 }
                 bytes.len() as u64
             }
             // No limit refuses a recovery either: it is what releases the locks of a dead client.
-            Call::Recover { id } => self.keys.rows.owned(id.home).map(|_| REPLY_OVERHEAD)?,
+            Call::Recover { id } => self.keys.rows.owned(id.primary).map(|_| REPLY_OVERHEAD)?,
             Call::Subscribe { slots, pattern, .. } => {
                 self.keys.rows.has_slots(slots)?;
                 if !self.keys.recorder.subscriptions.has_room_for(&pattern) {
@@ -215,10 +215,10 @@ impl Admitter<'_> {
     ) -> Result<Admitted, Refusal> {
         let is_allowed =
             transaction.keys().count() <= OPERATIONS_MAX && transaction.excessive_key_count().is_none();
-        let (_, home) = transaction.home().filter(|_| is_allowed).ok_or(Refusal::Malformed)?;
+        let (_, primary) = transaction.primary().filter(|_| is_allowed).ok_or(Refusal::Malformed)?;
         let session = match self.find_session(id) {
             Ok(session) => session,
-            Err(outcome) => return self.keys.rows.owned(home).map(|_| Admitted::Answer(outcome)),
+            Err(outcome) => return self.keys.rows.owned(primary).map(|_| Admitted::Answer(outcome)),
         };
         let ack_below = ack_below.max(session.map_or(1, |session| session.ack_below));
         if window(ack_below, seq) != Window::Inside {
@@ -230,7 +230,7 @@ impl Admitter<'_> {
         }
         let remotes = remotes(remote);
         let slot =
-            self.keys.rows.owns_all(local_keys(transaction, &remotes)).and(self.keys.rows.owned(home))?;
+            self.keys.rows.owns_all(local_keys(transaction, &remotes)).and(self.keys.rows.owned(primary))?;
         let mut rows = 0;
         if transaction.ops().any(|op| op.action.is_partial()) {
             self.check_edits(transaction)?;
@@ -308,7 +308,7 @@ impl Admitter<'_> {
         if copied > COPIED_BYTES_MAX {
             return Err(Refusal::TooLarge { limit: TRANSACTION_BYTES_MAX as u64 });
         }
-        // The client may hold locks while it waits here. That cannot deadlock, because the home has the highest slot.
+        // The client may hold locks while it waits here. That cannot deadlock, because the primary has the highest slot.
         if let Some(key) = local_keys(transaction, &remotes).find(|key| self.keys.locks().blocks_writes(key))
         {
             return Ok(Admitted::Wait(key.clone()));

@@ -25,7 +25,8 @@ use crate::pending::{Admission, Pending};
 use crate::sessions::{Window, window};
 use crate::tables::Table;
 
-/// The most records in a home, which its leader reviews after every batch of entries. Reports may add as many again.
+/// The most records in a primary partition, which its leader reviews after every batch of entries. Reports may add as
+/// many again.
 const RECORDS_MAX: usize = 64;
 /// While a partition's parts and locks are smaller than this, a commit that adds nothing is admitted however full the node is.
 const STAGED_BYTES_MIN: u64 = 4 << 20;
@@ -68,15 +69,18 @@ impl Admitter<'_> {
         check_len(command.len(), STAGED_BYTES_MAX)?;
         let rows = &self.keys.rows;
         let commits = self.keys.large_commits();
-        let check_room = |limit| commits.homed().nth(limit - 1).map_or(Ok(()), |_| Err(Refusal::Overloaded));
+        let check_room =
+            |limit| commits.recorded().nth(limit - 1).map_or(Ok(()), |_| Err(Refusal::Overloaded));
         let admission = Admission { growth: command.len() as u64 + RECORD_OVERHEAD, ..Admission::default() };
         let is_needed = match LargeCall::of(command).ok_or(Refusal::Malformed)? {
             // No slice would be admitted for an invalid range, so its record would never be removed.
             LargeCall::Open { slots, .. } if slots.iter().any(|slots| slots.first > slots.last) => {
                 return Err(Refusal::Malformed);
             }
-            LargeCall::Open { home, .. } => rows.owned(home).and(check_room(RECORDS_MAX)).map(|()| true)?,
-            LargeCall::Renew { id } => rows.owned(id.home).map(|_| false)?,
+            LargeCall::Open { primary, .. } => {
+                rows.owned(primary).and(check_room(RECORDS_MAX)).map(|()| true)?
+            }
+            LargeCall::Renew { id } => rows.owned(id.primary).map(|_| false)?,
             LargeCall::Stage { id, growth, parts, .. } => {
                 return self.admit_stage(id, growth, &parts, admission, pending);
             }
@@ -85,17 +89,17 @@ impl Admitter<'_> {
                 return self.admit_decision(id, (session, seq), ack_below, admission);
             }
             LargeCall::Abort { id } => {
-                rows.owned(id.home).and(check_form(id, [].into_iter())).map(|()| true)?
+                rows.owned(id.primary).and(check_form(id, [].into_iter())).map(|()| true)?
             }
             LargeCall::Report { id, slots } => {
-                rows.owned(id.home).and(check_form(id, [slots].into_iter()))?;
+                rows.owned(id.primary).and(check_form(id, [slots].into_iter()))?;
                 commits.record(id).is_none() && check_room(2 * RECORDS_MAX).is_ok()
             }
             // A closed commit must be applied or discarded, so no limit refuses its slices.
             LargeCall::Slice { id, share, .. } | LargeCall::HidingSlice { id, share, .. } => {
                 rows.owned(share.slots.first).and(check_form(id, [share.slots].into_iter())).map(|()| true)?
             }
-            // Only the home's leader knows when all parts are applied. Without the record, the rest would count as
+            // Only the primary's leader knows when all parts are applied. Without the record, the rest would count as
             // aborted.
             LargeCall::Forget { .. } => return Err(Refusal::Forbidden),
         };
@@ -109,10 +113,10 @@ impl Admitter<'_> {
         ack_below: u64,
         admission: Admission,
     ) -> Result<Admitted, Refusal> {
-        let home = self.keys.rows.owned(id.home);
+        let primary = self.keys.rows.owned(id.primary);
         let known = match self.find_session(session) {
             Ok(known) => known,
-            Err(outcome) => return home.map(|_| Admitted::Answer(outcome)),
+            Err(outcome) => return primary.map(|_| Admitted::Answer(outcome)),
         };
         if window(ack_below.max(known.map_or(1, |known| known.ack_below)), seq) != Window::Inside {
             return Err(Refusal::OutOfWindow);
@@ -121,7 +125,7 @@ impl Admitter<'_> {
             return Ok(Admitted::Answer(reply.answer.outcome()));
         }
         let growth = admission.growth + REPLY_OVERHEAD;
-        Ok(Admitted::Append(Admission { slot: Some(home?), session: Some(session), growth, ..admission }))
+        Ok(Admitted::Append(Admission { slot: Some(primary?), session: Some(session), growth, ..admission }))
     }
 
     fn admit_stage(

@@ -1,4 +1,4 @@
-//! Evaluates a transaction in its home partition, and applies its local changes.
+//! Evaluates a transaction in its primary partition, and applies its local changes.
 
 use bytes::Bytes;
 use haystack_wire::codec::{Encode as _, encode_whole};
@@ -54,7 +54,7 @@ pub(crate) fn remotes(remote: &[Remote]) -> Remotes<'_> {
     Remotes(all)
 }
 
-/// The keys of a transaction that no other partition has locked, and that its home partition must therefore own.
+/// The keys of a transaction that no other partition has locked, and that its primary partition must therefore own.
 pub(crate) fn local_keys<'a>(
     transaction: &'a Transaction,
     remotes: &'a Remotes<'_>,

@@ -1,5 +1,5 @@
-//! A participant's side of a cross-partition transaction: locking keys, and applying the home partition's decision to
-//! them.
+//! A participant's side of a cross-partition transaction: locking keys, and applying the primary partition's decision
+//! to them.
 
 use bytes::Bytes;
 use haystack_instrument::mutation::mutated;
@@ -53,8 +53,8 @@ impl Keyspace {
             let (item, deadline) = self.item_and_deadline(&wanted.key, wanted.needs_value, self.rows.clock);
             let earlier_lock = has_locks.then(|| self.locks().lock_of(id, &wanted.key)).flatten();
             let locked = Locked {
-                // The home copies this position into the key's update, which ties the update to the state that is read
-                // here.
+                // The primary copies this position into the key's update, which ties the update to the state that is
+                // read here.
                 lock: earlier_lock.unwrap_or(self.rows.current_version()),
                 item,
             };
@@ -69,7 +69,7 @@ impl Keyspace {
         let (locked, deadlines): (Vec<Locked>, Vec<Option<u64>>) = keys.iter().map(state).collect();
         let has_long_value =
             locked.iter().filter_map(|it| it.item.as_ref()).any(|item| item.value.len() > VALUE_LIMIT);
-        // Only the home sees the transaction, and it cannot note the uses of this partition's keys.
+        // Only the primary sees the transaction, and it cannot note the uses of this partition's keys.
         if self.rows.tracks_reads() {
             let used =
                 keys.iter().zip(&locked).filter(|(wanted, it)| wanted.needs_value && it.item.is_some());
@@ -85,7 +85,7 @@ impl Keyspace {
         // The lock reserves the update's memory now, because `Finish` must not be refused later.
         let lock = LockRow::new(id, overdue, u64::from(growth).div_ceil(keys.len().max(1) as u64));
         let found = keys.iter().map(|wanted| &wanted.key[..]).zip(deadlines);
-        // A repeated `Prepare` keeps the first lock, whose position the home's decision may already name.
+        // A repeated `Prepare` keeps the first lock, whose position the primary's decision may already name.
         let unlocked = found.filter(|(key, _)| !has_locks || !self.locks().is_locked(key)).collect();
         self.lock_all(unlocked, &lock);
         self.rows.stats.prepares += 1;
@@ -112,7 +112,7 @@ impl Keyspace {
 
     pub(crate) fn finish(&mut self, id: TransactionId, updates: &[Update], unchanged: &[Bytes]) -> Outcome {
         if let Err(refusal) = self.rows.owns_all(updates.iter().map(|update| &update.key).chain(unchanged)) {
-            // After a split, some of the locks are in the other half. Confirming this call would let the home forget
+            // After a split, some of the locks are in the other half. Confirming this call would let the primary forget
             // updates that were never applied.
             return self.rows.refuse_slot(refusal);
         }

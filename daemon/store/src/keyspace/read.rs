@@ -133,7 +133,8 @@ impl Keyspace {
     /// # Errors
     /// If the read must wait.
     pub fn read(&self, key: &Bytes, needs_value: bool, time: u64) -> Result<Option<Item>, Obstacle> {
-        // The home may have committed, and others may have seen its changes there. The old value would be a stale read.
+        // The primary partition may have committed, and others may have seen its changes there. The old value would be
+        // a stale read.
         if self.locks().is_locked(key) && !mutated!(self.rows.limits, ReadIgnoresLock) {
             return Err(Obstacle::Lock(key.clone()));
         }

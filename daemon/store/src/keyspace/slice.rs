@@ -31,17 +31,17 @@ struct Slice<'a> {
     /// The work that is left.
     budget: usize,
     touched_bytes: usize,
-    has_written_home: bool,
+    has_written_primary: bool,
 }
 
 impl Keyspace {
     /// Applies the commit's next parts if they were staged below the index `below`, and discards them otherwise. Returns
-    /// whether that completed a write in the commit's home slot.
+    /// whether that completed a write in the commit's primary slot.
     pub(crate) fn slice(&mut self, id: TransactionId, below: LogIndex, work: u32, hides: bool) -> bool {
         mutate!(self.rows.limits, LatePartApplied if below > LogIndex::ZERO => let below = self.rows.applied);
         let budget = work.clamp(1, SLICE_WORK_MAX) as usize;
         let mut slice =
-            Slice { keys: self, id, below, hides, budget, touched_bytes: 0, has_written_home: false };
+            Slice { keys: self, id, below, hides, budget, touched_bytes: 0, has_written_primary: false };
         while slice.budget > 0
             && let Some(staged) = slice.keys.large_commits().next_part(id)
         {
@@ -51,7 +51,7 @@ impl Keyspace {
         if !slice.keys.large_commits().has_parts(id) {
             take_joined(&mut slice.keys.rows, id);
         }
-        slice.has_written_home
+        slice.has_written_primary
     }
 }
 
@@ -164,7 +164,7 @@ impl Slice<'_> {
     }
 
     fn note_write(&mut self, key: &[u8]) {
-        self.has_written_home = self.has_written_home || slot_of(key) == self.id.home;
+        self.has_written_primary = self.has_written_primary || slot_of(key) == self.id.primary;
     }
 
     /// Joins the next fragments of a value, and stores the value after the last. No late copy can lie between the remaining

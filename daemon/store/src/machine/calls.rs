@@ -138,11 +138,11 @@ impl Store {
         remotes: &Remotes<'_>,
         receipts: &[Receipt],
     ) -> Outcome {
-        let home = transaction.home().map_or(Slot(0), |(_, slot)| slot);
+        let primary = transaction.primary().map_or(Slot(0), |(_, slot)| slot);
         // A cached reply may be an earlier attempt's decision, or a fence from `Recover`. In that case participants may have
         // released their locks, and the states in this call are no longer current.
         mutate!(self.limits(), ExecutedTwice if self.has_reply(id, seq) => self.commit_again(transaction, remotes));
-        let number = match self.check_number(id, seq, ack_below, home) {
+        let number = match self.check_number(id, seq, ack_below, primary) {
             Ok(number) => number,
             Err(outcome) => return outcome,
         };
@@ -233,15 +233,15 @@ impl Store {
     /// A transaction whose reply is no longer cached is treated as aborted. This is safe because a reply is dropped
     /// only after all its updates are applied.
     fn recover(&mut self, id: TransactionId) -> Outcome {
-        let home = self.keys.rows.owned(id.home);
-        // Only the owner of the home slot has the decision. Any other partition would report a commit as aborted.
-        if let Err(refusal) = home {
+        let primary = self.keys.rows.owned(id.primary);
+        // Only the owner of the primary slot has the decision. Any other partition would report a commit as aborted.
+        if let Err(refusal) = primary {
             return self.keys.rows.refuse_slot(refusal);
         }
         self.keys.rows.stats.recoveries += 1;
         mutate!(self.limits(), RecoveredWithoutFence => return self.recover_without_fence(id));
         // Looking the reply up is not enough: a delayed `Execute` could commit after the participant has unlocked.
-        let updates = match self.fence(id.session, id.seq, home) {
+        let updates = match self.fence(id.session, id.seq, primary) {
             Outcome::Executed { decision, .. } => updates_of(&decision),
             _ => Vec::new(),
         };

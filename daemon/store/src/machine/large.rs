@@ -32,19 +32,19 @@ impl Store {
     }
 
     fn run_large(&mut self, call: LargeCall) -> Outcome {
-        let home = match &call {
+        let primary = match &call {
             LargeCall::Decide { session, seq, ack_below, id, shares } => {
                 return self.decide(*id, (*session, *seq), *ack_below, shares);
             }
             LargeCall::Stage { id, parts, .. } => return self.keys.stage(*id, parts),
             LargeCall::Slice { share, .. } | LargeCall::HidingSlice { share, .. } => share.slots.first,
-            LargeCall::Open { home, .. } => *home,
+            LargeCall::Open { primary, .. } => *primary,
             LargeCall::Renew { id }
             | LargeCall::Abort { id }
             | LargeCall::Report { id, .. }
-            | LargeCall::Forget { id } => id.home,
+            | LargeCall::Forget { id } => id.primary,
         };
-        if let Err(refusal) = self.keys.rows.owned(home) {
+        if let Err(refusal) = self.keys.rows.owned(primary) {
             return self.keys.rows.refuse_slot(refusal);
         }
         let commits = self.keys.large_commits();
@@ -53,7 +53,7 @@ impl Store {
                 // The entry's position makes the ID unique, and a repeated `Open` only starts another, empty commit.
                 let session =
                     SessionId { group: self.keys.rows.group, index: self.keys.rows.current_version().index };
-                let id = TransactionId { session, seq: LARGE_SEQ, home };
+                let id = TransactionId { session, seq: LARGE_SEQ, primary };
                 set_record(&mut self.keys.rows, id, Some(&undecided(Phase::Open, slots)));
                 return LargeReply::Opened(id).into();
             }
@@ -88,13 +88,13 @@ impl Store {
         ack_below: u64,
         shares: &[Share],
     ) -> Outcome {
-        let home = self.keys.rows.owned(id.home);
+        let primary = self.keys.rows.owned(id.primary);
         if let Some(at) = self.keys.large_commits().decided_at(id, session, seq) {
             // While the commit is being applied, its cached reply may lack the final version, so a retry keeps waiting.
             self.keys.rows.stats.duplicates += 1;
             return LargeReply::Applying { at, progress: 0 }.into();
         }
-        let Some(known) = self.sessions.get(session) else { return self.unknown(home) };
+        let Some(known) = self.sessions.get(session) else { return self.unknown(primary) };
         let ack_below = ack_below.max(known.ack_below);
         if window(ack_below, seq) != Window::Inside {
             return self.outside_window(ack_below, seq);
@@ -104,7 +104,7 @@ impl Store {
             self.keys.rows.stats.duplicates += 1;
             return outcome;
         }
-        let slot = match home {
+        let slot = match primary {
             Ok(slot) => slot,
             Err(refusal) => return self.keys.rows.refuse_slot(refusal),
         };

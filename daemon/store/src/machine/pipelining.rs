@@ -41,7 +41,7 @@ impl Store {
                 mutate!(self.limits(), PipeliningIgnoresPredecessor => return drop_tests(transaction, label));
                 // No stored value has this version.
                 let test = Test::Version(UNCOMMITTED);
-                let key = transaction.home().map(|(key, _)| key.clone());
+                let key = transaction.primary().map(|(key, _)| key.clone());
                 transaction.conditions.extend(key.map(|key| Condition { key, test }));
             }
         }

@@ -1,8 +1,8 @@
 //! Commits the receipts of forwarded commands with a transaction.
 //!
 //! A *receipt* is the sequence number of a forwarded command in its origin's session, and the command's reply. Receipts
-//! travel in the call that decides a transaction. The home partition must own each receipt's slot, know its session, and
-//! find its number unused and within the window. One unusable receipt fails the whole commit. Otherwise, if the
+//! travel in the call that decides a transaction. The primary partition must own each receipt's slot, know its session,
+//! and find its number unused and within the window. One unusable receipt fails the whole commit. Otherwise, if the
 //! transaction's conditions hold, the same entry caches each reply.
 //!
 //! The reply is cached like a decision without updates, so snapshots, splits and memory accounting treat it the same way.

@@ -27,7 +27,7 @@ const ALL: Listing<'_> = Listing { prefix: &[], after: None, limit: usize::MAX, 
 const FOREIGN: TransactionId = TransactionId {
     session: SessionId { group: GroupId(9), index: LogIndex(1) },
     seq: 1,
-    home: Slot(16_000),
+    primary: Slot(16_000),
 };
 
 impl Log {
@@ -197,7 +197,7 @@ fn committed_decision_blocks_session_expiry_and_recovery_aborts_undecided_transa
         transaction: transaction.clone(),
         remote: remote.clone(),
     };
-    let [first, second] = [1, 2].map(|seq| TransactionId { session: id(0), seq, home: slot_of(&own) });
+    let [first, second] = [1, 2].map(|seq| TransactionId { session: id(0), seq, primary: slot_of(&own) });
 
     let outcome = log.call(1, &numbered(1));
     assert_eq!(log.call(1, &numbered(1)), outcome);

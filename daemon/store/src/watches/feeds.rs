@@ -85,9 +85,9 @@ impl Watches<'_> {
     pub(crate) fn admit_post(self, transaction: &Transaction, pending: u64) -> Result<u32, Refusal> {
         let posts = transaction.ops().filter(|op| matches!(op.action, Action::Post { .. })).count();
         let (key, feed, payload) = transaction.post().ok_or(Refusal::Malformed)?;
-        let is_at_home = transaction.home().is_some_and(|(_, home)| home == slot_of(key));
+        let is_in_primary = transaction.primary().is_some_and(|(_, primary)| primary == slot_of(key));
         let uses = transaction.keys().filter(|(other, _)| *other == key).count();
-        if posts > 1 || uses > 1 || !is_at_home || feed == Feed::Expiries || key.len() > KEY_BYTES_MAX {
+        if posts > 1 || uses > 1 || !is_in_primary || feed == Feed::Expiries || key.len() > KEY_BYTES_MAX {
             return Err(Refusal::Malformed);
         }
         let [long, short] = if self.rows.limits.are_feeds_crowded {

@@ -66,7 +66,7 @@ impl GroupState {
                 let reply = Outcome::Executed { at, decision: encode_whole(&Decision { updates, verdict }) };
                 let known = self.sessions.get_mut(&session).unwrap();
                 known.ack_below = known.ack_below.max(ack_below);
-                known.replies.insert(seq, (transaction.home().unwrap().1, reply.clone()));
+                known.replies.insert(seq, (transaction.primary().unwrap().1, reply.clone()));
                 known.replies.retain(|seq, _| *seq >= ack_below);
                 Ok(reply)
             }

@@ -48,11 +48,11 @@ impl<'a> SessionOp<'a> {
     fn slot(self) -> Slot {
         match self {
             Self::Fence(slot) => slot,
-            Self::Decide(id) => id.home,
+            Self::Decide(id) => id.primary,
             Self::Flush(flush) => flush.slot,
             Self::Add(write) => slot_of(&write.key),
             Self::Write(write) => slot_of(write.key()),
-            Self::Execute(transaction, ..) => transaction.home().map_or(Slot(0), |(_, slot)| slot),
+            Self::Execute(transaction, ..) => transaction.primary().map_or(Slot(0), |(_, slot)| slot),
         }
     }
 
@@ -125,7 +125,7 @@ pub(crate) struct Changed {
     pub(crate) flushed_at: Option<u64>,
 }
 
-/// The key changes of one log entry. For a transaction, the entry in its home partition lists those of all partitions.
+/// The key changes of one log entry. For a transaction, the entry in its primary partition lists those of all partitions.
 #[derive(Debug)]
 pub(crate) struct Commit {
     /// The simulated time at which the first replica applied the entry.

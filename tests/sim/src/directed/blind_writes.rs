@@ -30,7 +30,7 @@ pub(super) fn a_blind_write_behind_a_string(mutations: Mutations) -> Check {
 
 /// A lock is applied between a blind write's admission and its entry.
 pub(super) fn a_blind_write_behind_a_lock(mutations: Mutations) -> Check {
-    let id = TransactionId { session: SESSION, seq: 2, home: Slot(16_000) };
+    let id = TransactionId { session: SESSION, seq: 2, primary: Slot(16_000) };
     let keys = vec![Wanted { key: KEY, needs_value: true }];
     let store = store_after(&[Call::Prepare { id, timeout_ms: 1000, growth: 0, keys }, add(1)], mutations);
     ensure!(

@@ -46,7 +46,7 @@ pub(super) fn a_flush_that_is_repeated(mutations: Mutations) -> Check {
 
 /// A lock is applied between a flush's admission and its entry.
 pub(super) fn a_flush_behind_a_lock(mutations: Mutations) -> Check {
-    let id = TransactionId { session: SESSION, seq: 3, home: Slot(16_000) };
+    let id = TransactionId { session: SESSION, seq: 3, primary: Slot(16_000) };
     let prepare =
         Call::Prepare { id, timeout_ms: 1000, growth: 0, keys: vec![Wanted { key: KEY, needs_value: true }] };
     let store = store_after(&[set(1), prepare, flush(2)], mutations);

@@ -21,7 +21,7 @@ pub(super) fn a_victim_that_is_locked(mutations: Mutations) -> Check {
     store.apply(session.index, &encode_whole(&Command::OpenSession));
     let keys = ["{b}locked", "{b}free"].map(Bytes::from);
     let transaction = all(keys.iter().map(|key| op(key, put("cached"))));
-    let id = TransactionId { session, seq: 2, home: Slot(16_000) };
+    let id = TransactionId { session, seq: 2, primary: Slot(16_000) };
     let version = Version { group, index: LogIndex(1) };
     let calls = [
         Call::Execute { session, seq: 1, ack_below: 1, transaction, remote: Vec::new() },

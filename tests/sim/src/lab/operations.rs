@@ -80,8 +80,8 @@ pub(crate) fn an_expiry_before_a_blackout(seed: u64, mutations: Mutations) -> Ch
     finish_operations(&mut sim)
 }
 
-/// A transaction's client stalls right after the commit. A second client reads the key in the home partition, and then
-/// the key in the participant partition.
+/// A transaction's client stalls right after the commit. A second client reads the key in the primary partition, and
+/// then the key in the participant partition.
 pub(crate) fn a_read_between_commit_and_finish(seed: u64, mutations: Mutations) -> Check {
     let mut sim = lab::start(seed, scenario(16, mutations), mutations)?;
     let mut keys = [0, 1].map(appends::key);
@@ -100,7 +100,7 @@ pub(crate) fn a_read_between_commit_and_finish(seed: u64, mutations: Mutations) 
 /// A cluster set up for a bank transfer between accounts in two partitions with different leaders.
 struct Transfer {
     sim: Cluster,
-    /// The account keys in the participant partition and in the home partition.
+    /// The account keys in the participant partition and in the primary partition.
     accounts: [Bytes; 2],
     participant: GroupId,
 }
@@ -112,11 +112,11 @@ impl Transfer {
         let mut accounts: Vec<Bytes> = (0..bank::ACCOUNTS).map(bank::account).collect();
         accounts.sort_by_key(|account| slot_of(account));
         let accounts = [accounts[0].clone(), accounts[accounts.len() - 1].clone()];
-        let [participant, home] = accounts
+        let [participant, primary] = accounts
             .each_ref()
             .map(|key| sim.world.record.references.group_of(key).unwrap_or(GroupId::DIRECTORY));
         ensure!(
-            sim.world.leader_of(participant) != sim.world.leader_of(home),
+            sim.world.leader_of(participant) != sim.world.leader_of(primary),
             Live,
             "one node leads both partitions"
         );

@@ -416,10 +416,10 @@ impl Backup {
             transactions.entry(key.transaction).or_default().push(key);
         }
         for (transaction, locked) in transactions {
-            let home = self.parts.iter().position(|part| contains(part.slots, transaction.home));
-            let home = home.ok_or_else(|| unexpected(self.parts[part].slots))?;
+            let primary = self.parts.iter().position(|part| contains(part.slots, transaction.primary));
+            let primary = primary.ok_or_else(|| unexpected(self.parts[part].slots))?;
             let locks = locked.iter().map(|key| key.lock.clone()).collect();
-            self.push(home, Step::Resolve { transaction, locks }, Subject::Locked(locked));
+            self.push(primary, Step::Resolve { transaction, locks }, Subject::Locked(locked));
         }
         let is_unfinished = collections.last().is_some_and(|last| last.rows.next.is_some());
         for FrozenCollection { listed, rows } in collections {

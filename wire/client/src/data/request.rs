@@ -100,12 +100,12 @@ pub enum Request {
 pub struct Commit {
     /// The conditions and the operations.
     pub transaction: Transaction,
-    /// For its admission by the leaders. `is_immediate` concerns only the home partition.
+    /// For its admission by the leaders. `is_immediate` concerns only the primary partition.
     pub options: CommitOptions,
     /// Keys that must not have been set since their read. The transaction must write, and have a condition on each.
     pub absences: Absences,
-    /// The replies of forwarded commands, which are cached if the verdict is `Then`. If the home partition cannot use
-    /// them all, the answer is [`Answer::Unusable`]. They need all rights, and a transaction without `otherwise`.
+    /// The replies of forwarded commands, which are cached if the verdict is `Then`. If the primary partition cannot
+    /// use them all, the answer is [`Answer::Unusable`]. They need all rights, and a transaction without `otherwise`.
     pub receipts: Vec<Receipt>,
     /// Transactions of this client, by their [numbers](crate::Client::number), that must have succeeded in the same
     /// partition. Otherwise the conditions fail. They need all rights.
@@ -113,8 +113,8 @@ pub struct Commit {
     /// Whether the caller would rather read again than wait for a key of another partition. The answer is then
     /// [`Answer::NeverApplies`]. See also [`Client::poll_decided`](crate::Client::poll_decided).
     pub is_optimistic: bool,
-    /// Whether the conditions ensure that no edit grows its collection. Full partitions other than the home, which cannot
-    /// see that, then admit the commit.
+    /// Whether the conditions ensure that no edit grows its collection. Full partitions other than the primary, which
+    /// cannot see that, then admit the commit.
     pub is_overwrite: bool,
 }
 

@@ -62,7 +62,7 @@ struct Entry {
 pub(super) fn plan(commit: LargeCommit, limit: PartSize) -> Option<(Vec<Planned>, Bytes)> {
     let LargeCommit { transaction, mut cuts, absences, .. } = commit;
     let mut entries = entries(transaction, &absences)?;
-    let home = entries.last()?.key.clone();
+    let primary = entries.last()?.key.clone();
     let mut parts = Parts { limit, planned: Vec::new(), next_number: 0, takes_more: false };
     parts.add_moves(&mut entries)?;
     parts.next_number = FIRST_PLAIN_PART;
@@ -71,7 +71,7 @@ pub(super) fn plan(commit: LargeCommit, limit: PartSize) -> Option<(Vec<Planned>
         let cuts = cuts.remove(&entry.key).unwrap_or_default();
         parts.add_entry(entry, cuts)?;
     }
-    cuts.is_empty().then_some((parts.planned, home))
+    cuts.is_empty().then_some((parts.planned, primary))
 }
 
 /// One entry per key, in the order of slots.

@@ -166,14 +166,18 @@ impl ClientSim {
         value(self.call(Operation::get(key(eighth)), 1000))
     }
 
-    /// Whether the home partition still caches the first transaction's decision after the client has made another write
-    /// and closed its sessions. Either would normally free the decision.
-    fn keeps_first_decision(&mut self, home: u32, eighth: u16) -> bool {
-        let session = *self.cluster().group(home).sessions.keys().next().unwrap();
+    /// Whether the primary partition still caches the first transaction's decision after the client has made another
+    /// write and closed its sessions. Either would normally free the decision.
+    fn keeps_first_decision(&mut self, primary: u32, eighth: u16) -> bool {
+        let session = *self.cluster().group(primary).sessions.keys().next().unwrap();
         self.call(Operation::delete(key(eighth)), 1000).unwrap();
         self.client.close_sessions(self.now, self.now + ms(1000));
         self.run(100);
-        self.cluster().group(home).sessions.get(&session).is_some_and(|known| known.replies.contains_key(&1))
+        self.cluster()
+            .group(primary)
+            .sessions
+            .get(&session)
+            .is_some_and(|known| known.replies.contains_key(&1))
     }
 }
 
@@ -383,7 +387,7 @@ fn a_transaction_aborted_by_recovery_is_retried_with_a_longer_lock_timeout() {
     let op = sim.begin(increment(&[0, 7]), 5000);
     sim.run(50);
     let id = sim.cluster().group(1).locks[&key(0)].0;
-    sim.cluster().group(2).resolve(id.session, id.seq, id.home);
+    sim.cluster().group(2).resolve(id.session, id.seq, id.primary);
     sim.heal();
     sim.release(0);
     assert_eq!(verdict(sim.end(op)), numbers(1, 2));
@@ -395,7 +399,7 @@ fn a_transaction_aborted_by_recovery_is_retried_with_a_longer_lock_timeout() {
 }
 
 #[test]
-fn an_unanswered_execute_applies_once_if_its_home_partition_splits() {
+fn an_unanswered_execute_applies_once_if_its_primary_partition_splits() {
     for (act, prepares) in [(Act::ServeSilently, 0), (Act::Keep, 1)] {
         let mut sim = ClientSim::ready(1);
         sim.on("execute", act);
@@ -461,9 +465,9 @@ fn a_large_commit_aborts_if_a_partition_starts_a_new_history_before_the_decision
         let at_once = staged.clone();
         sim.daemons[0].rule = Some(Box::new(move |request| {
             Some(match call(request)? {
-                LargeCall::Open { home, .. } => {
+                LargeCall::Open { primary, .. } => {
                     let session = SessionId { group: request.group, index: LogIndex(1) };
-                    Act::Answer(LargeReply::Opened(TransactionId { session, seq: LARGE_SEQ, home }).into())
+                    Act::Answer(LargeReply::Opened(TransactionId { session, seq: LARGE_SEQ, primary }).into())
                 }
                 LargeCall::Stage { .. } if request.group == GroupId(4) => Act::Keep,
                 LargeCall::Stage { .. } => at_once.clone(),
@@ -494,8 +498,8 @@ fn a_large_commit_that_begins_with_an_outdated_map_starts_again_in_the_new_histo
         let share = Share { slots: SlotRange { first: Slot(0), last: Slot(16383) }, below: LogIndex(9) };
         // The model refuses requests of the old history.
         Some(Act::Answer(match LargeCall::of(command).filter(|_| request.history == HistoryId(1))? {
-            LargeCall::Open { home, .. } => {
-                LargeReply::Opened(TransactionId { session, seq: LARGE_SEQ, home }).into()
+            LargeCall::Open { primary, .. } => {
+                LargeReply::Opened(TransactionId { session, seq: LARGE_SEQ, primary }).into()
             }
             LargeCall::Stage { .. } => LargeReply::Staged(share).into(),
             LargeCall::Decide { .. } => Outcome::Executed { at: UNCOMMITTED, decision: Bytes::new() },
@@ -604,7 +608,7 @@ fn a_transaction_that_starts_over_releases_its_turns() {
 }
 
 #[test]
-fn a_commit_releases_its_turn_in_the_home_before_it_waits_for_a_participant() {
+fn a_commit_releases_its_turn_in_the_primary_before_it_waits_for_a_participant() {
     let mut sim = ClientSim::ready(2);
     sim.on_group("prepare", 1, Act::Refuse(Refusal::Overloaded));
     let op = sim.begin(in_turn(increment(&[0, 7])), 5000);

@@ -291,7 +291,7 @@ tagged!(EventKind { 1 => Put(value: VALUE), 2 => Deleted, 3 => Expired });
 record!(Transaction { conditions: LIST, then: LIST, otherwise: LIST });
 record!(Condition { key: KEY, test: Plain });
 record!(Op { key: KEY, action: Plain });
-record!(TransactionId { session: Plain, seq: Counter, home: Plain });
+record!(TransactionId { session: Plain, seq: Counter, primary: Plain });
 record!(Wanted { key: KEY, needs_value: Flag });
 record!(AwaitedKey { key: KEY, seen: Maybe(Plain) });
 record!(Locked { lock: Plain, item: Maybe(Plain) });

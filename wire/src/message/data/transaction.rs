@@ -385,7 +385,7 @@ impl Transaction {
     }
 
     /// A key with the highest slot, and that slot. The partition that owns it decides the transaction.
-    pub fn home(&self) -> Option<(&Bytes, Slot)> {
+    pub fn primary(&self) -> Option<(&Bytes, Slot)> {
         self.keys().map(|(key, _)| (key, slot_of(key))).max_by_key(|(_, slot)| *slot)
     }
 

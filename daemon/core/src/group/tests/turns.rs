@@ -55,7 +55,7 @@ fn release(turn: u64) -> KeyRequest {
 }
 
 fn transaction_id(seq: u64) -> TransactionId {
-    TransactionId { session: SessionId { group: GroupId(2), index: LogIndex(1) }, seq, home: Slot(0) }
+    TransactionId { session: SessionId { group: GroupId(2), index: LogIndex(1) }, seq, primary: Slot(0) }
 }
 
 fn prepare(seq: u64, names: &str) -> Call {

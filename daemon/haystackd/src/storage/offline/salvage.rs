@@ -96,19 +96,22 @@ impl Selection {
     }
 
     /// Builds the call that applies a transaction's updates to `participant`. Returns `None` unless the transaction's
-    /// home partition has committed it.
+    /// primary partition has committed it.
     fn finish_call(&self, participant: &Store, id: TransactionId) -> Option<Call> {
-        let (_, home) = self.best(id.home.0.into())?;
-        let (_, updates) = home.store.undelivered(id.session).find(|(decided, _)| *decided == id)?;
+        let (_, primary) = self.best(id.primary.0.into())?;
+        let (_, updates) = primary.store.undelivered(id.session).find(|(decided, _)| *decided == id)?;
         participant.locks().finish_call(id, updates, Vec::new())
     }
 
     /// Builds the call that applies the next parts of a large commit to `participant`. Returns `None` unless the commit's
-    /// home partition has decided it.
+    /// primary partition has decided it.
     fn slice(&self, participant: &Store, id: TransactionId) -> Option<LargeCall> {
-        let (_, home) = self.best(id.home.0.into())?;
-        let record =
-            home.store.large_commits().record(id).filter(|it| matches!(it.phase, Phase::Committed { .. }))?;
+        let (_, primary) = self.best(id.primary.0.into())?;
+        let record = primary
+            .store
+            .large_commits()
+            .record(id)
+            .filter(|it| matches!(it.phase, Phase::Committed { .. }))?;
         // The participant may have split since the decision.
         let slots = participant.slots();
         let share =
@@ -339,14 +342,14 @@ mod tests {
         for is_committed in [false, true] {
             let mut keys = ["a", "b"].map(Bytes::from);
             keys.sort_by_key(|key| slot_of(key));
-            let [mut participant, mut home] = [0, 1].map(|at| {
+            let [mut participant, mut primary] = [0, 1].map(|at| {
                 let slot = slot_of(&keys[at]);
                 Store::new(GroupId(at as u32 + 1), slot, slot, Limits::default())
             });
-            home.apply(LogIndex(0), &encode_whole(&Command::OpenSession));
+            primary.apply(LogIndex(0), &encode_whole(&Command::OpenSession));
             let session = SessionId { group: GroupId(2), index: LogIndex(0) };
             let prepare = Call::Prepare {
-                id: TransactionId { session, seq: 1, home: slot_of(&keys[1]) },
+                id: TransactionId { session, seq: 1, primary: slot_of(&keys[1]) },
                 timeout_ms: 1000,
                 growth: 100,
                 keys: vec![Wanted { key: keys[0].clone(), needs_value: true }],
@@ -358,10 +361,10 @@ mod tests {
                 let then = keys.map(|key| Op { key, action: Action::Increment(1) }).to_vec();
                 let transaction = Transaction { then, ..Transaction::default() };
                 let execute = Call::Execute { session, seq: 1, ack_below: 1, transaction, remote };
-                home.apply(LogIndex(1), &stamp(1, &encode_whole(&execute)));
+                primary.apply(LogIndex(1), &stamp(1, &encode_whole(&execute)));
             }
             let mut selection = Selection::new();
-            for store in [participant, home] {
+            for store in [participant, primary] {
                 selection.add(Replica { store, ..replica(0, Some(1), 2) });
             }
             selection.finish_transactions();
@@ -392,10 +395,10 @@ mod tests {
             let id = TransactionId {
                 session: SessionId { index: LogIndex(1), ..session },
                 seq: 0,
-                home: slots[0].first,
+                primary: slots[0].first,
             };
             assert_eq!(
-                call(&mut stores[0], LargeCall::Open { home: id.home, slots }),
+                call(&mut stores[0], LargeCall::Open { primary: id.primary, slots }),
                 LargeReply::Opened(id).into()
             );
             let mut shares = Vec::new();

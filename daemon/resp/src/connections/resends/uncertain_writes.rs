@@ -7,8 +7,8 @@
 //! or otherwise tell other clients that the first has ended. If the fence gets no answer, the later write fails.
 //!
 //! A read tells other clients nothing, so it waits only if it could see the uncertain write. A commit has locked its keys
-//! outside its home partition, and reads of those wait for the locks. A forwarded unit may not have locked its keys yet,
-//! so the connection also fences it before it reads any of them. If the unit is a script that was expected to span
+//! outside its primary partition, and reads of those wait for the locks. A forwarded unit may not have locked its keys
+//! yet, so the connection also fences it before it reads any of them. If the unit is a script that was expected to span
 //! partitions, that holds for all keys. An executor declines any other script that discovers a key outside its partition.
 
 use bytes::Bytes;
@@ -57,9 +57,9 @@ impl UncertainWrites {
             Work::Unit(unit, _) if unit.bulk().is_some() => true,
             Work::Unit(unit, _) if unit.writes() && !mutated!(backend, FenceOnlySamePartition) => true,
             Work::Unit(unit, _) => {
-                let home = group(&uncertain.ticket.key);
+                let primary = group(&uncertain.ticket.key);
                 let mut is_shared = false;
-                unit.for_each_place(|key| is_shared |= group(key) == home);
+                unit.for_each_place(|key| is_shared |= group(key) == primary);
                 if let Some(reach) = &uncertain.reach {
                     is_shared |= reach.may_stray && unit.steps.iter().any(Step::may_miss);
                     unit.for_each_place(|key| is_shared |= reach.may_stray || reach.keys.contains(key));

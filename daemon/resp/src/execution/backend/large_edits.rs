@@ -21,7 +21,7 @@ const TIME_PER_ROW: Duration = Duration::from_micros(20);
 
 struct Commit<Owner> {
     owner: Owner,
-    home: Option<GroupId>,
+    primary: Option<GroupId>,
     rows: usize,
     /// When the commit stops waiting, or stops delaying other partitions.
     until: Instant,
@@ -48,12 +48,12 @@ impl<Owner: Copy + Eq, T> LargeEdits<Owner, T> {
     pub(super) fn push(
         &mut self,
         owner: Owner,
-        home: Option<GroupId>,
+        primary: Option<GroupId>,
         rows: usize,
         until: Instant,
         request: T,
     ) {
-        self.waiting.push_back((Commit { owner, home, rows, until }, request));
+        self.waiting.push_back((Commit { owner, primary, rows, until }, request));
     }
 
     /// The next commit to send. Its request is `None` if the commit has waited too long.
@@ -67,12 +67,17 @@ impl<Owner: Copy + Eq, T> LargeEdits<Owner, T> {
             return None;
         }
         let has_room = |(commit, _): &(Commit<Owner>, T)| {
-            let overdue = self.overdue.iter().filter(|other| other.home == commit.home);
+            let overdue = self.overdue.iter().filter(|other| other.primary == commit.primary);
             running + overdue.map(|other| other.rows).sum::<usize>() < RUNNING_ROWS_MAX
         };
-        let (Commit { owner, home, rows, .. }, request) =
+        let (Commit { owner, primary, rows, .. }, request) =
             self.waiting.remove(self.waiting.iter().position(has_room)?)?;
-        self.running.push(Commit { owner, home, rows, until: now + TIME_PER_ROW * (running + rows) as u32 });
+        self.running.push(Commit {
+            owner,
+            primary,
+            rows,
+            until: now + TIME_PER_ROW * (running + rows) as u32,
+        });
         Some((owner, Some(request)))
     }
 
@@ -105,8 +110,8 @@ mod tests {
         let at = |ms| Instant::ZERO + Duration::from_millis(ms);
         let mut edits = LargeEdits::new();
         let owner = |id: u32| id + 100;
-        for (id, home, until) in [(1, 1, 900), (2, 1, 900), (3, 1, 900), (4, 1, 500), (5, 2, 900)] {
-            edits.push(owner(id), Some(GroupId(home)), 20_000, at(until), id);
+        for (id, primary, until) in [(1, 1, 900), (2, 1, 900), (3, 1, 900), (4, 1, 500), (5, 2, 900)] {
+            edits.push(owner(id), Some(GroupId(primary)), 20_000, at(until), id);
         }
         assert_eq!([edits.poll(at(0)), edits.poll(at(0))], [Some((owner(1), Some(1))), None]);
         assert!(!edits.cancel(owner(1)) && edits.cancel(owner(2)));

@@ -98,7 +98,7 @@ impl Executor {
         // News of a subscriber on another daemon may have arrived during the commit.
         unit.count_receivers(&mut backend.audience);
         if matches!(&outcome, Ok(Answer::Executed { verdict, .. }) if unit.writes() && verdict.encoded_len() > IDLE_REPLY_BYTES_MAX)
-            && let Some(key) = unit.home_key()
+            && let Some(key) = unit.primary_key()
         {
             backend.acknowledge(key.clone());
         }

@@ -43,8 +43,8 @@ impl Executor {
         });
         // A push may take parked pops along.
         unit.for_each_push(|_, _| is_plain &= self.parking.is_empty());
-        let home = is_plain.then(|| unit.sole_partition(backend))??;
-        backend.leads(home).then_some(Queue { kind: BatchKind::Job, home: Some(home) })
+        let primary = is_plain.then(|| unit.sole_partition(backend))??;
+        backend.leads(primary).then_some(Queue { kind: BatchKind::Job, primary: Some(primary) })
     }
 
     /// Starts a job with the first unit, and with those of the others that fit.

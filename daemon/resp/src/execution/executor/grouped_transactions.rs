@@ -7,7 +7,7 @@
 //!
 //! | Risk | Rule |
 //! |---|---|
-//! | A lost home partition leaves outcomes unknown, and keys locked | Only pipelines with the same home are grouped |
+//! | A lost primary partition leaves outcomes unknown, and keys locked | Only pipelines with the same primary are grouped |
 //! | A locked key or a slow participant delays the others | A grouped transaction gives up early |
 //! | One command makes the others fail | After any failure without effect, each pipeline runs by itself |
 
@@ -55,8 +55,8 @@ impl Executor {
             && unit.writes()
             && unit.is_direct()
             && unit.ops().all(|op| op.channel().is_none());
-        let home = backend.partition(may_join.then(|| unit.home_key())??)?;
-        Some(Queue { kind: BatchKind::Transaction, home: Some(home) })
+        let primary = backend.partition(may_join.then(|| unit.primary_key())??)?;
+        Some(Queue { kind: BatchKind::Transaction, primary: Some(primary) })
     }
 
     /// Starts a transaction with the first unit, and with those of the others that fit.

@@ -126,11 +126,11 @@ impl Routes {
         } else {
             let is_scattered =
                 unit.calls().next().is_some() && unit.partition_switches(map) >= SCATTERED_SWITCHES;
-            let own = unit.home_key()?;
+            let own = unit.primary_key()?;
             let posts_elsewhere = self.expects_post(backend, unit)
                 && backend.partition(mailbox(Database::split(own).0)) != backend.partition(own);
             let strays = is_scattered || posts_elsewhere || self.expects(now, unit, Decline::Spans);
-            let home = if strays { last_key() } else { own };
+            let primary = if strays { last_key() } else { own };
             let mut anchors = Vec::new();
             let mut newly_busy = Vec::new();
             unit.for_each_key(|key, _| match self.busy.get(key).filter(|(until, _)| now < *until) {
@@ -138,7 +138,7 @@ impl Routes {
                 None => newly_busy.extend(is_busy(key).then_some(key)),
             });
             if !strays && !unit.spans_partitions(map) {
-                anchors.pop().map_or_else(|| home.clone(), |(_, anchor)| anchor)
+                anchors.pop().map_or_else(|| primary.clone(), |(_, anchor)| anchor)
             } else if anchors.is_empty()
                 && newly_busy.is_empty()
                 && !unit.contention.is_contested
@@ -149,9 +149,9 @@ impl Routes {
                 // turn in all its partitions.
                 return None;
             } else {
-                // Units with different homes can share a commit only in a partition beyond them all.
-                let agree = anchors.iter().all(|(_, it)| backend.partition(it) == backend.partition(home));
-                let anchor = if agree { home } else { last_key() };
+                // Units with different primary partitions can share a commit only in a partition beyond them all.
+                let agree = anchors.iter().all(|(_, it)| backend.partition(it) == backend.partition(primary));
+                let anchor = if agree { primary } else { last_key() };
                 let moved = anchors.iter().filter(|(_, old)| !agree && old != anchor).map(|(key, _)| *key);
                 // Units on healthy partitions must not follow these keys to an anchor that may be down.
                 if backend.silent_partition(anchor).is_none() {
@@ -189,8 +189,8 @@ impl Routes {
     /// Learns from a unit whose job here has spanned partitions, up to this slot.
     pub(super) fn handle_span(&mut self, backend: &Backend, unit: &Unit, last_slot: Slot) {
         self.renew(backend.now, unit, unit.contention.busy_keys);
-        let home = unit.home_key().and_then(|key| backend.client.map()?.partition_of(slot_of(key)));
-        if home.is_some_and(|home| home.slots().last < last_slot) {
+        let primary = unit.primary_key().and_then(|key| backend.client.map()?.partition_of(slot_of(key)));
+        if primary.is_some_and(|primary| primary.slots().last < last_slot) {
             self.expect(backend.now, unit, Decline::Spans);
         }
     }

@@ -95,7 +95,11 @@ impl Executor {
             && unit.steps.iter().all(|step| step.as_read().is_some())
             && (!spans || self.batches_reads(backend))
         {
-            return if spans { Next::Batch(Queue { kind: BatchKind::Read, home: None }) } else { Next::Read };
+            return if spans {
+                Next::Batch(Queue { kind: BatchKind::Read, primary: None })
+            } else {
+                Next::Read
+            };
         } else if unit.method != Method::QueuedJob && !(spans && self.is_contended_read(now, unit)) {
             return Next::Start;
         }
@@ -134,7 +138,7 @@ impl Executor {
             if let Some(thread) = backend.thread.delegate_for(group).filter(|_| backend.leads(group)) {
                 return Next::Delegate(thread);
             }
-            let is_own = !spans && unit.home_key().is_none_or(|key| backend.partition(key) == Some(group));
+            let is_own = !spans && unit.primary_key().is_none_or(|key| backend.partition(key) == Some(group));
             // A lost anchor would leave the outcome on the other partitions unknown.
             let is_safe = is_own || !backend.health.is_silent(now, group);
             return if is_safe { Next::Forward } else { Next::Probe(Probed::Anchor, vec![key.clone()]) };

@@ -78,7 +78,7 @@ pub(super) enum WaitFor {
 pub(super) struct Queue {
     pub(super) kind: BatchKind,
     /// The partition that decides the batch's commit.
-    pub(super) home: Option<GroupId>,
+    pub(super) primary: Option<GroupId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

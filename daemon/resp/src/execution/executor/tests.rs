@@ -151,7 +151,7 @@ fn a_push_waits_until_the_pop_that_it_wakes_is_parked() {
 #[test]
 fn running_batches_hold_back_their_queue_until_one_ends_or_fails() {
     let (executor, backend) = &mut start(Limits::SMALL);
-    let queue = states::Queue { kind: states::BatchKind::Read, home: None };
+    let queue = states::Queue { kind: states::BatchKind::Read, primary: None };
     for owner in [2, 3, 4].map(ConnectionId) {
         executor.add_to_batch(backend, Unit { owner, ..unit("GET a; GET b") }, queue);
         executor.flush(backend);

@@ -169,8 +169,8 @@ impl Job {
         mutate!(cx.backend, PublishBeforeCommit => self.post_separately(cx, &mut transaction));
         let group = |key: &Bytes| cx.backend.partition(key);
         if let Some((mailbox, ..)) = transaction.post()
-            && let Some(home) = cx.backend.silent_partition(mailbox)
-            && self.inputs.needs.keys().any(|key| group(key) != Some(home))
+            && let Some(primary) = cx.backend.silent_partition(mailbox)
+            && self.inputs.needs.keys().any(|key| group(key) != Some(primary))
         {
             if self.attempt.link.has_predecessors() {
                 return self.await_predecessors(cx);

@@ -129,14 +129,14 @@ pub(super) fn receipts(
     let Some(anchor) = first.map(|remote| remote.terms.anchor.clone()) else {
         return Some(Vec::new());
     };
-    let is_home = |transaction: &Transaction| {
-        transaction.home().and_then(|(key, _)| cx.backend.partition(key)) == cx.backend.partition(&anchor)
+    let is_primary = |transaction: &Transaction| {
+        transaction.primary().and_then(|(key, _)| cx.backend.partition(key)) == cx.backend.partition(&anchor)
     };
     // The highest slot decides. A post must stay in that partition, so its transaction cannot be extended.
-    if !is_home(transaction) && transaction.post().is_none() {
+    if !is_primary(transaction) && transaction.post().is_none() {
         transaction.then.push(Op { key: anchor.clone(), action: Action::Inspect });
     }
-    if !is_home(transaction) {
+    if !is_primary(transaction) {
         reported(units).for_each(|remote| remote.decline = Some(Decline::Spans));
         return None;
     }

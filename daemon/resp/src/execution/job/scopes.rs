@@ -6,8 +6,8 @@
 //! 1. The job takes a turn on its scopes and known keys, one partition after another in slot order. Each leader grants it
 //!    once the earlier writes are applied and the scopes have no locks (daemon/core/src/group/turns/scopes.rs).
 //! 2. The job lists, reads and evaluates. If it needs another scope, or a busy key outside its turn, it starts again.
-//! 3. It stages a large commit, which tests and locks its keys. An ordinary commit would not do, since its home takes no
-//!    locks. A job without writes reads its keys again instead.
+//! 3. It stages a large commit, which tests and locks its keys. An ordinary commit would not do, since its primary
+//!    partition takes no locks. A job without writes reads its keys again instead.
 //! 4. Each leader confirms with a majority that the turn has lasted since its grant. A timeout, a new leader or a new view
 //!    ends a turn.
 //! 5. If all confirm, the commit is decided. Otherwise the job starts again.

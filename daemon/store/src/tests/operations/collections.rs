@@ -77,7 +77,7 @@ fn fetch(store: &Store, key: &Bytes, select: Select, ahead: u32) -> Vec<Found> {
 }
 
 impl Log {
-    /// Runs a transaction on keys of this partition, either as their home or as a participant of another partition.
+    /// Runs a transaction on keys of this partition, either as their primary or as a participant of another partition.
     fn transact(&mut self, time: u64, transaction: Transaction, is_participant: bool) -> Verdict {
         let decision = |outcome| match outcome {
             Outcome::Executed { decision, .. } => decode_whole::<Decision>(&decision, "decision").unwrap(),
@@ -91,8 +91,9 @@ impl Log {
         let prepared = self.ask(time, &Call::Prepare { id: FOREIGN, timeout_ms: 1000, growth: 0, keys });
         let Response::Prepared(locks) = prepared else { panic!("{prepared:?}") };
         let remote = names.iter().cloned().zip(locks).map(|(key, locked)| Remote { key, locked }).collect();
-        let mut home = Self::new();
-        let Decision { updates, verdict } = decision(home.call(time, &home.execute(transaction, remote)));
+        let mut primary = Self::new();
+        let Decision { updates, verdict } =
+            decision(primary.call(time, &primary.execute(transaction, remote)));
         self.call(time, &Call::Finish { id: FOREIGN, updates, unchanged: names });
         verdict
     }

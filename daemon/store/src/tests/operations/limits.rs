@@ -70,15 +70,15 @@ fn full_partition_admits_only_transactions_that_leave_its_records_no_larger() {
 }
 
 #[test]
-fn full_home_partition_needs_no_overdraft_to_delete_keys_of_other_partitions() {
+fn full_primary_partition_needs_no_overdraft_to_delete_keys_of_other_partitions() {
     let mut log = Log::new();
-    let home = key(true, 0);
+    let primary = key(true, 0);
     let others = keys_in(..FIRST, 500);
-    log.plain(put(&home, "value"));
-    let locked = Locked { lock: version(0), item: log.store.keys().item(&home, true, 0) };
+    log.plain(put(&primary, "value"));
+    let locked = Locked { lock: version(0), item: log.store.keys().item(&primary, true, 0) };
     for (action, expected) in [(Action::Delete, ALWAYS), (Action::Touch(Expiry::After(9)), WITH_OVERDRAFT)] {
         let remote = others.iter().map(|key| Remote { key: key.clone(), locked: locked.clone() }).collect();
-        let ops = others.iter().chain([&home]).map(|key| (key, action.clone()));
+        let ops = others.iter().chain([&primary]).map(|key| (key, action.clone()));
         assert_eq!(log.admits_when_full(&log.execute(transaction(ops), remote)), expected);
     }
 }

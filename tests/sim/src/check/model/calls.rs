@@ -58,8 +58,8 @@ impl Model {
                     self.finish(index, id, &updates, &unchanged);
                 }
             }
-            Call::Recover { id } if id.home <= self.last => {
-                match self.numbered(index, id.session, id.seq, None, SessionOp::Fence(id.home)) {
+            Call::Recover { id } if id.primary <= self.last => {
+                match self.numbered(index, id.session, id.seq, None, SessionOp::Fence(id.primary)) {
                     Outcome::Executed { .. } => self.rare.recovered_commits += 1,
                     _ => self.rare.recovered_aborts += 1,
                 }
@@ -107,7 +107,7 @@ impl Model {
             _ => None,
         };
         let Some(versions) = after.iter().map(version).collect::<Option<Vec<_>>>() else {
-            let key = transaction.home().map(|(key, _)| key.clone()).unwrap_or_default();
+            let key = transaction.primary().map(|(key, _)| key.clone()).unwrap_or_default();
             let contradiction =
                 [Test::Absent, Test::Present].map(|test| Condition { key: key.clone(), test });
             transaction.conditions.extend(contradiction);

@@ -21,7 +21,7 @@ use crate::check::{Check, Violation, ensure};
 /// One partition's view of large commits.
 #[derive(Debug, Default)]
 pub(crate) struct State {
-    /// The commits that this home may still decide.
+    /// The commits that this primary partition may still decide.
     pub(crate) open: BTreeSet<TransactionId>,
     /// The parts in this group's log, by commit and number, whether or not they were stored.
     pub(crate) parts: BTreeMap<TransactionId, BTreeMap<u32, Vec<Piece>>>,
@@ -36,7 +36,7 @@ pub(crate) struct State {
 impl State {
     pub(super) fn split(&mut self, at: Slot) -> Self {
         Self {
-            open: self.open.extract_if(.., |id| id.home >= at).collect(),
+            open: self.open.extract_if(.., |id| id.primary >= at).collect(),
             outcomes: self.outcomes.extract_if(.., |key, _| slot_of(key) >= at).collect(),
             hiding: self.hiding.extract_if(.., |key| slot_of(key) >= at).collect(),
             ..Self::default()
@@ -47,9 +47,9 @@ impl State {
 impl Model {
     pub(super) fn large_call(&mut self, index: u64, call: LargeCall) {
         match call {
-            LargeCall::Open { home, .. } if home <= self.last => {
+            LargeCall::Open { primary, .. } if primary <= self.last => {
                 let session = SessionId { group: self.group, index: LogIndex(index) };
-                self.large.open.insert(TransactionId { session, seq: LARGE_SEQ, home });
+                self.large.open.insert(TransactionId { session, seq: LARGE_SEQ, primary });
             }
             LargeCall::Stage { id, parts, .. } => {
                 let known = self.large.parts.entry(id).or_default();

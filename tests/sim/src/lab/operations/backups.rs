@@ -24,7 +24,7 @@ use crate::scenario::{MILLIS, SECONDS};
 
 /// The index of the participant partition's account in [`Transfer::accounts`].
 const PARTICIPANT: usize = 0;
-const HOME: usize = 1;
+const PRIMARY: usize = 1;
 /// A page size so small that each backup page holds one key.
 const PAGE_BYTES: u32 = 1;
 const FIRST_PAGE: Step = Step::Read { after: None, limit: PAGE_BYTES };
@@ -85,7 +85,7 @@ fn back_up(sim: &mut Cluster) -> Check {
 /// A transfer begins when the backup has paused writes in only one of its two partitions.
 pub(crate) fn a_transfer_between_two_holds(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
-    transfer.back_up_around(transfer.gate(Step::Hold, HOME), |transfer| {
+    transfer.back_up_around(transfer.gate(Step::Hold, PRIMARY), |transfer| {
         transfer.begin(0);
         transfer.sim.pass(60 * MILLIS)
     })
@@ -95,13 +95,13 @@ pub(crate) fn a_transfer_between_two_holds(mutations: Mutations) -> Check {
 /// partition.
 pub(crate) fn a_hold_that_runs_out(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
-    transfer.back_up_around(transfer.gate(Step::Hold, HOME), Transfer::complete)
+    transfer.back_up_around(transfer.gate(Step::Hold, PRIMARY), Transfer::complete)
 }
 
 /// A leader that has paused writes for a backup is isolated, and its successor takes part in a transfer.
 pub(crate) fn a_hold_at_a_deposed_leader(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
-    transfer.back_up_around(transfer.gate(Step::Hold, HOME), |transfer| {
+    transfer.back_up_around(transfer.gate(Step::Hold, PRIMARY), |transfer| {
         let sim = &mut transfer.sim;
         let leader = sim.world.leader_of(transfer.participant);
         sim.world.daemons().filter(|at| *at != leader).for_each(|at| sim.world.net.cut_both(leader, at));
@@ -109,7 +109,7 @@ pub(crate) fn a_hold_at_a_deposed_leader(mutations: Mutations) -> Check {
     })
 }
 
-/// A backup runs while a transfer is committed in its home partition but not yet applied in the participant.
+/// A backup runs while a transfer is committed in its primary partition but not yet applied in the participant.
 pub(crate) fn a_backup_between_commit_and_finish(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
     let before = decisions(&transfer.sim.world);
@@ -162,7 +162,7 @@ pub(crate) fn a_backup_source_that_dies(mutations: Mutations) -> Check {
 /// A client whose probes were very slow dies while one partition holds its writes.
 pub(crate) fn a_distant_client_that_dies_while_holding(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
-    transfer.stop_at(Gate { lag: 3 * SECONDS, ..transfer.gate(Step::Hold, HOME) })?;
+    transfer.stop_at(Gate { lag: 3 * SECONDS, ..transfer.gate(Step::Hold, PRIMARY) })?;
     transfer.sim.world.kill(transfer.sim.world.clients().start + 1);
     let start = transfer.sim.world.now();
     transfer.complete()?;
@@ -250,7 +250,7 @@ mod tests {
     fn killed_backup_client_delays_writes_under_200_ms_and_its_memory_is_freed() -> Check {
         let mut transfer = Transfer::start(Mutations::none())?;
         let start = transfer.sim.world.now();
-        transfer.stop_at(transfer.gate(Step::Hold, HOME))?;
+        transfer.stop_at(transfer.gate(Step::Hold, PRIMARY))?;
         transfer.sim.world.kill(transfer.sim.world.clients().start + 1);
         assert!(is_held(&transfer.sim.world));
         transfer.complete()?;

@@ -33,23 +33,23 @@ use crate::world::World;
 /// The slots of the commit's keys. The cluster has two partitions, and splitting both separates all keys.
 const SLOTS: [u16; 4] = [100, 5_000, 9_000, 13_000];
 const PARTICIPANT: GroupId = GroupId(1);
-const HOME: GroupId = GroupId(2);
+const PRIMARY: GroupId = GroupId(2);
 
 /// How far a commit has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
-    /// The home has a record, and no partition has parts.
+    /// The primary partition has a record, and no partition has parts.
     Opened,
     Staging,
-    /// All parts are staged, and the decision has not reached the home.
+    /// All parts are staged, and the decision has not reached the primary.
     Staged,
-    /// The home has decided, and no slice is applied.
+    /// The primary has decided, and no slice is applied.
     Decided,
     /// Some keys are unlocked with their new state.
     Applying,
-    /// All keys are unlocked, and the home still has its record.
+    /// All keys are unlocked, and the primary still has its record.
     Applied,
-    /// The home has aborted the commit of a dead client, and no part is discarded yet.
+    /// The primary has aborted the commit of a dead client, and no part is discarded yet.
     Aborted,
 }
 
@@ -95,7 +95,7 @@ fn start(nodes: usize, mutations: Mutations) -> Result<Cluster, Violation> {
     scenario.shape.founders = nodes;
     scenario.parts = Some(Parts { work: 4, bytes: 128, slice_work: 4 });
     let mut sim = lab::start(0, scenario, mutations)?;
-    sim.await_state("the leaders differ", |world| world.leader_of(HOME) != world.leader_of(PARTICIPANT))?;
+    sim.await_state("the leaders differ", |world| world.leader_of(PRIMARY) != world.leader_of(PARTICIPANT))?;
     start_watch(&mut sim, 1, Pattern::Prefix(Bytes::new()))?;
     Ok(sim)
 }
@@ -200,7 +200,7 @@ pub(crate) fn kills_in_every_phase(mutations: Mutations) -> Check {
     abort_with_a_silent_participant(&mut start(3, mutations)?)?;
     let sim = &mut start(3, mutations)?;
     for phase in Phase::ALL {
-        for group in [HOME, PARTICIPANT] {
+        for group in [PRIMARY, PARTICIPANT] {
             disturb(sim, phase, |sim| {
                 sim.world.kill(sim.world.leader_of(group));
                 set_held(sim, false);
@@ -227,7 +227,7 @@ pub(crate) fn splits_in_every_phase(mutations: Mutations) -> Check {
     for phase in Phase::ALL {
         let sim = &mut start(3, mutations)?;
         disturb(sim, phase, |sim| {
-            submit_order(sim, &Order::Split { group: HOME })?;
+            submit_order(sim, &Order::Split { group: PRIMARY })?;
             sim.await_state("the home has split", has(3))?;
             submit_order(sim, &Order::Split { group: PARTICIPANT })?;
             sim.run_until(SECONDS, has(4))?;
@@ -246,10 +246,10 @@ pub(crate) fn moves_in_every_phase(mutations: Mutations) -> Check {
     };
     for phase in Phase::ALL {
         disturb(&mut start(4, mutations)?, phase, |sim| {
-            let before = [HOME, PARTICIPANT].map(|group| replicas(&sim.world, group));
+            let before = [PRIMARY, PARTICIPANT].map(|group| replicas(&sim.world, group));
             let node = *before[0].iter().find(|node| before[1].contains(node)).expect("there are four nodes");
             submit_order(sim, &Order::Drain { node })?;
-            for (group, before) in [HOME, PARTICIPANT].into_iter().zip(before) {
+            for (group, before) in [PRIMARY, PARTICIPANT].into_iter().zip(before) {
                 sim.await_state("the replica has moved", |world| !replicas(world, group).contains(&node))?;
                 let new = replicas(&sim.world, group).into_iter().find(|node| !before.contains(node));
                 submit_order(sim, &Order::Lead { group, node: new.expect("the group keeps its size") })?;
@@ -302,19 +302,19 @@ pub(crate) fn a_write_before_the_lock(mutations: Mutations) -> Check {
     check_overwritten(sim, string, u64::MAX)
 }
 
-/// A participant does not discard the parts of an aborted commit. The home must not keep a record for it meanwhile.
+/// A participant does not discard the parts of an aborted commit. The primary must not keep a record for it meanwhile.
 fn abort_with_a_silent_participant(sim: &mut Cluster) -> Check {
     disturb(sim, Phase::Aborted, |sim| {
-        let home = sim.world.leader_of(HOME);
-        let daemon = sim.world.hosts[home].daemon_mut();
+        let primary = sim.world.leader_of(PRIMARY);
+        let daemon = sim.world.hosts[primary].daemon_mut();
         daemon.into_iter().for_each(|daemon| daemon.node.set_fault_rates(FaultRates::default()));
         let has_record =
-            |world: &World| world.stores().any(|store| store.large_commits().homed().next().is_some());
+            |world: &World| world.stores().any(|store| store.large_commits().recorded().next().is_some());
         step_until(sim, "the home has forgotten the commit", |world| !has_record(world)).map(|()| false)
     })
 }
 
-/// A client stalls before its decision, and sends it when the home has aborted the commit and discarded some parts.
+/// A client stalls before its decision, and sends it when the primary has aborted the commit and discarded some parts.
 pub(crate) fn a_client_that_outsleeps_its_commit(mutations: Mutations) -> Check {
     let sim = &mut start(3, mutations)?;
     hold_in(sim, Phase::Staged)?;

@@ -227,7 +227,7 @@ pub(crate) fn pipelines_into_a_dead_partition(seed: u64, mutations: Mutations) -
     scenario.shape.degree = 1;
     let mut sim = lab::start(seed, scenario, mutations)?;
     let mut keys = ["a", "b"];
-    // A transaction's home is its last partition. Half of the seeds stop the home, and the others the participant.
+    // A transaction's primary is its last partition. Half of the seeds stop the primary, and the others the participant.
     keys.sort_by_key(|key| slot_of(key.as_bytes()));
     keys.rotate_left(usize::from(seed & 2 != 0));
     let [healthy, dead] = keys;

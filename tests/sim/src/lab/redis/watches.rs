@@ -16,7 +16,7 @@ use crate::phases::workloads::await_gateways;
 use crate::redis::connection::{command, transaction};
 use crate::scenario::{MICROS, MILLIS, SECONDS};
 
-/// The hash tags of the watched key and of the written key: in one partition, and with either key in the home.
+/// The hash tags of the watched key and of the written key: in one partition, and with either key in the primary.
 const LAYOUTS: [(&str, &str); 3] = [("{a}", "{a}"), ("{a}", "{b}"), ("{b}", "{a}")];
 
 /// What happens while the watcher's gateway is stalled.

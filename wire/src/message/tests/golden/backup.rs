@@ -6,7 +6,7 @@ use crate::message::data::{Change, Item, Kind, Listed, Query, TransactionId, Upd
 use crate::message::rows::{Row, Type};
 
 /// Encodes as `05 40c8 07 0102`.
-const TRANSACTION: TransactionId = TransactionId { session: SESSION, seq: 7, home: Slot(0x102) };
+const TRANSACTION: TransactionId = TransactionId { session: SESSION, seq: 7, primary: Slot(0x102) };
 const SOURCE: Source = Source { node: NodeId([0xab; 16]), index: LogIndex(9) };
 const SOURCE_BYTES: &str = "abababababababababababababababab 09";
 

@@ -12,7 +12,7 @@ use crate::message::rows::Type;
 use crate::message::tracking::{CachedKey, Prefixes, Step, TrackRequest};
 
 /// Encodes as `05 40c8 07 0102`.
-const ID: TransactionId = TransactionId { session: SESSION, seq: 7, home: Slot(0x102) };
+const ID: TransactionId = TransactionId { session: SESSION, seq: 7, primary: Slot(0x102) };
 
 /// Encodes as `01 'v' 05 09 01 43e8`.
 fn item() -> Item {

@@ -7,7 +7,7 @@ use crate::message::large::{
 };
 use crate::message::rows::Index;
 
-const ID: TransactionId = TransactionId { session: SESSION, seq: LARGE_SEQ, home: Slot(0x102) };
+const ID: TransactionId = TransactionId { session: SESSION, seq: LARGE_SEQ, primary: Slot(0x102) };
 const ID_HEX: &str = "05 40c8 00 0102";
 const SHARE: Share = Share { slots: SLOTS, below: LogIndex(9) };
 const SHARE_HEX: &str = "0000 1fff 09";
@@ -17,7 +17,7 @@ fn calls_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
     let piece = Piece { key: text("k"), expected: Expected::Any, step: Step::Keep, is_last: true };
     let parts = vec![Part { number: 3, pieces: vec![piece] }];
     let calls = [
-        (LargeCall::Open { home: ID.home, slots: vec![SLOTS] }, "01 0102 01 0000 1fff".to_owned()),
+        (LargeCall::Open { primary: ID.primary, slots: vec![SLOTS] }, "01 0102 01 0000 1fff".to_owned()),
         (LargeCall::Renew { id: ID }, format!("02 {ID_HEX}")),
         (
             LargeCall::Stage { id: ID, growth: 7, is_draining: true, parts },

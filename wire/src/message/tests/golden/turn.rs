@@ -29,7 +29,7 @@ fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
 
 #[test]
 fn envelopes_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
-    let id = TransactionId { session: SESSION, seq: 7, home: Slot(0x102) };
+    let id = TransactionId { session: SESSION, seq: 7, primary: Slot(0x102) };
     let call = Call::Prepare { id, timeout_ms: 1000, growth: 0, keys: Vec::new() };
     let (plain, encoded) = (CommitOptions::default(), encode_whole(&call));
     assert_eq!(Envelope::encode_call(plain, &call), encoded);

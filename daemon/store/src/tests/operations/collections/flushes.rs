@@ -109,7 +109,7 @@ fn step([log, model]: &mut [Log; 2], rng: &mut Rng) {
         25.. => Action::Put { value: owner("job", 2), expiry: Expiry::After(1 + rng.below(90)) },
         _ => set("1", [Expiry::Keep, Expiry::After(1 + rng.below(90))][rng.below(2) as usize]),
     };
-    // The home of a participant's transaction owns only some slots.
+    // The primary partition of a participant's transaction owns only some slots.
     let is_participant = rng.chance(0.3) && (FIRST..=LAST).contains(&slot_of(&key));
     let [found, expected] =
         [log, model].map(|it| it.transact(time, all([(key.clone(), action.clone())]), is_participant));

@@ -44,7 +44,7 @@ impl Log {
     }
 
     fn open_commit(&mut self) -> TransactionId {
-        match reply(self.large(&LargeCall::Open { home: slot_of(&A), slots: vec![SLOTS] })) {
+        match reply(self.large(&LargeCall::Open { primary: slot_of(&A), slots: vec![SLOTS] })) {
             LargeReply::Opened(id) => id,
             other => panic!("{other:?}"),
         }
@@ -361,10 +361,10 @@ fn admission_refuses_invalid_parts_long_values_and_too_many_open_commits() {
     ));
     assert_eq!(log.admit_large(&LargeCall::Forget { id }), Err(Refusal::Forbidden));
     let slots = vec![SlotRange { first: LAST, last: FIRST }];
-    assert_eq!(log.admit_large(&LargeCall::Open { home: FIRST, slots }), Err(Refusal::Malformed));
+    assert_eq!(log.admit_large(&LargeCall::Open { primary: FIRST, slots }), Err(Refusal::Malformed));
     (1..64).for_each(|_| _ = log.open_commit());
     assert_eq!(
-        log.admit_large(&LargeCall::Open { home: FIRST, slots: Vec::new() }),
+        log.admit_large(&LargeCall::Open { primary: FIRST, slots: Vec::new() }),
         Err(Refusal::Overloaded)
     );
 }
