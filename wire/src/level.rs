@@ -42,7 +42,7 @@ levels! {
         SparedLocks,
         /// `Call::SetOrigin`, and the snapshots of partitions that have applied it.
         ClockOrigin,
-        /// Turns on scopes, and envelopes around the `Stage` calls of their commits.
+        /// Latches on scopes, and envelopes around the `Stage` calls of their commits.
         Scopes,
         /// `PeerMessage::Site`, and the hold on a restarted main site.
         SiteHold,

@@ -39,7 +39,7 @@
 //! | Stop-sign | The last log entry of a view, which names the next view's replicas |
 //! | Sync | The message that makes a follower's log equal to its new leader's |
 //! | Tombstone | The record that a node must never vote in a view again |
-//! | Turn | A leader's grant of some keys to one client, from its read to its commit. It is not logged, and safety does not depend on it |
+//! | Latch | A leader's grant of some keys to one client, from its read to its commit. It is not logged, and safety does not depend on it |
 //! | Watch history | The recent changes that a partition keeps for its watchers |
 
 pub mod address;

@@ -95,6 +95,7 @@ pub mod gateways;
 pub mod health;
 pub mod inspection;
 pub mod large;
+pub mod latch;
 pub mod ledger;
 pub mod maintenance;
 pub mod membership;
@@ -112,7 +113,6 @@ pub mod sites;
 pub mod snapshot;
 pub mod splitting;
 pub mod tracking;
-pub mod turn;
 pub mod view;
 
 mod command;

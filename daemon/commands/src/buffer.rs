@@ -3,7 +3,7 @@
 //! A job reads the heads of its keys, and the rows that each command's definition predicts. Whatever else a command asks
 //! for is a *miss*. The job reads all misses together, and evaluates its commands again in another *pass*. Rows that were
 //! read at different times are consistent if the collection's version is the same. If the version has changed, the job
-//! takes a turn. The commit tests only versions.
+//! takes a latch. The commit tests only versions.
 //!
 //! A command assumes that a missed row is absent, and its result is kept if the read confirms that. A missed rank or
 //! range interrupts its command. Commands that miss the same range are probably pops, so each of them extends the read,

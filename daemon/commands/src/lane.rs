@@ -39,8 +39,8 @@ pub struct Policy {
     pub reserves_memory: bool,
     /// A read takes as many pages as it needs, and reads far ahead, because a pass may take seconds.
     pub reads_in_pages: bool,
-    /// Units join no queues. They take renewable turns, which cover any number of keys.
-    pub renews_turns: bool,
+    /// Units join no queues. They take renewable latches, which cover any number of keys.
+    pub renews_latches: bool,
     /// A commit may exceed one log entry. Its limits then count elements instead of rows.
     pub commits_in_parts: bool,
     /// The timeout applies to each request, and not to the whole unit.
@@ -58,7 +58,7 @@ impl Lane {
             forwards: !is_bulk,
             reserves_memory: is_bulk,
             reads_in_pages: is_bulk,
-            renews_turns: is_bulk,
+            renews_latches: is_bulk,
             commits_in_parts: is_bulk,
             times_each_request: is_bulk,
             runs_long_scripts: is_bulk,

@@ -2,7 +2,7 @@
 //!
 //! A message is a `Post` to a feed. The post's key, its *mailbox*, only selects the partition. Each of databases 1 to 15
 //! has a mailbox in its own slot, so its commits stay in one partition. The mailbox of database 0 lies in the highest
-//! slot. A mailbox is thus always in the partition that decides the transaction, and takes no lock, turn or condition.
+//! slot. A mailbox is thus always in the partition that decides the transaction, and takes no lock, latch or condition.
 //!
 //! `PUBLISH` needs no read, so it runs as a native transaction, also together with other such commands. Single short
 //! messages queue for their mailbox within a gateway, and then share a commit. In a job, messages collect in the write

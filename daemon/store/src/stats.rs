@@ -48,8 +48,8 @@ counters! {
     cache_uses,
     /// Rows of collections that were set, removed or freed.
     rows_changed,
-    /// Turns on contended keys that were granted here.
+    /// Latches on contended keys that were granted here.
     turns_granted,
-    /// Turns whose holder neither committed nor released them in time.
+    /// Latches whose holder neither committed nor released them in time.
     turns_timed_out,
 }

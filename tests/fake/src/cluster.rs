@@ -19,7 +19,7 @@ use haystack_wire::message::directory::{
     GroupView, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
 };
 use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::turn::Envelope;
+use haystack_wire::message::latch::Envelope;
 use haystack_wire::slot::{even_partitions, slot_of};
 use haystack_wire::unlisted_variant;
 

@@ -15,7 +15,7 @@ use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::client::Command;
 use haystack_wire::message::data::{Call, Decision, Query};
 use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::turn;
+use haystack_wire::message::latch;
 use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
 use haystack_wire::seal::{Association, Envelope, LongSealer, Sealer};
 use haystack_wire::storage::{CheckpointFrame, Manifest, Record};
@@ -43,10 +43,10 @@ pub fn command(data: &[u8]) {
     decodes::<BackupRequest>(data);
     decodes::<Decision>(data);
     decodes::<KeyRequest>(data);
-    if let Some(envelope) = turn::Envelope::open(&Bytes::copy_from_slice(data)) {
+    if let Some(envelope) = latch::Envelope::open(&Bytes::copy_from_slice(data)) {
         // Default options are encoded without an envelope.
-        let again = turn::Envelope::wrap(envelope.options, &envelope.call);
-        assert!(again == envelope.call || turn::Envelope::open(&again) == Some(envelope));
+        let again = latch::Envelope::wrap(envelope.options, &envelope.call);
+        assert!(again == envelope.call || latch::Envelope::open(&again) == Some(envelope));
     }
 }
 

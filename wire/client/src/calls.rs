@@ -15,8 +15,8 @@ use haystack_wire::message::data::{
     Verdict, Wanted,
 };
 use haystack_wire::message::forward::{PAYLOAD_BYTES_MAX, RECEIPT_BYTES_MAX, RECEIPTS_MAX};
+use haystack_wire::message::latch::Guard;
 use haystack_wire::message::pipelining::PREDECESSORS_MAX;
-use haystack_wire::message::turn::Guard;
 use haystack_wire::slot::slot_of;
 
 use crate::config::Limits;

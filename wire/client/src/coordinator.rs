@@ -57,7 +57,7 @@ use haystack_wire::message::data::{
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::turn::Envelope;
+use haystack_wire::message::latch::Envelope;
 use haystack_wire::slot::slot_of;
 
 use crate::calls::{TOO_LARGE, distinct_keys, guard, single, span, work_time};
@@ -262,12 +262,12 @@ impl Coordinator {
         }
     }
 
-    /// Gives up the transaction's turn, if it has one. Returns a `Release` for each of its partitions.
-    pub(super) fn end_turn(&mut self, map: Option<&PartitionMap>) -> Vec<KeyRequest> {
-        let (Some(turn), Some(map)) = (self.commit.options.turn.take(), map) else { return Vec::new() };
+    /// Gives up the transaction's latch, if it has one. Returns a `Release` for each of its partitions.
+    pub(super) fn end_latch(&mut self, map: Option<&PartitionMap>) -> Vec<KeyRequest> {
+        let (Some(latch), Some(map)) = (self.commit.options.latch.take(), map) else { return Vec::new() };
         let keys: BTreeMap<_, _> =
             self.commit.transaction.keys().map(|(key, _)| (map.group_of(slot_of(key)), key)).collect();
-        keys.into_values().map(|key| KeyRequest::Release { turn, key: key.clone() }).collect()
+        keys.into_values().map(|key| KeyRequest::Release { latch, key: key.clone() }).collect()
     }
 
     /// Evaluates a transaction that only reads, given the response for `keys`. Returns `None` for an invalid response.

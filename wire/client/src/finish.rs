@@ -12,7 +12,7 @@ use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{Call, Response, TransactionId, Update};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::turn::CommitOptions;
+use haystack_wire::message::latch::CommitOptions;
 use haystack_wire::slot::slot_of;
 
 use crate::calls::decode_decision;
@@ -192,7 +192,7 @@ impl Finishes {
         ops.insert(Op::unrouted(Work::Part(Box::new(part)), deadline, Some(Bound::any_history(cluster))))
     }
 
-    /// Adds the operation that ends a turn. A turn whose `Release` is skipped or lost times out.
+    /// Adds the operation that ends a latch. A latch whose `Release` is skipped or lost times out.
     pub(super) fn start_release(&mut self, now: Instant, release: KeyRequest, ops: &mut Ops) -> Key {
         self.in_flight += 1;
         ops.insert(Op::unrouted(Work::Release(release), now + FINISH_GRACE, None))

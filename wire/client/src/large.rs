@@ -15,8 +15,8 @@
 //! with the higher ID aborts and starts again, unless it has no locks yet. Waiting therefore cannot deadlock. A commit
 //! times out once its attempts have got no further for 10 minutes.
 //!
-//! The commit of a turn on scopes checks that turn once all parts are staged. It neither waits for a lock nor starts
-//! again, since its caller must then take the turn anew.
+//! The commit of a latch on scopes checks that latch once all parts are staged. It neither waits for a lock nor starts
+//! again, since its caller must then take the latch anew.
 
 mod parts;
 
@@ -30,8 +30,8 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Response, TransactionId, UNCOMMITTED, Verdict};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::large::{LargeCall, LargeReply, OPEN_TIMEOUT_MS, Share};
+use haystack_wire::message::latch::{CommitOptions, Envelope};
 use haystack_wire::message::scope::ScopeRequest;
-use haystack_wire::message::turn::{CommitOptions, Envelope};
 use haystack_wire::slot::slot_of;
 
 use crate::calls::{single, span};
@@ -49,7 +49,7 @@ pub(super) const RENEWAL_PERIOD: Duration = Duration::from_millis(OPEN_TIMEOUT_M
 const STAGE_TIME: Duration = Duration::from_millis(200);
 /// The pause before a commit that has given way to another one starts again.
 pub(super) const RESTART_PAUSE: Duration = Duration::from_millis(10);
-/// The most checks of a turn in flight.
+/// The most checks of a latch in flight.
 const CHECKS_WINDOW: usize = 64;
 /// A commit that keeps giving way times out once it has got no further for this long.
 const REPETITION_TIME_MAX: Duration = Duration::from_secs(600);
@@ -60,8 +60,8 @@ pub(super) struct Run {
     primary_key: Bytes,
     limit: PartSize,
     is_draining: bool,
-    /// The turn on scopes that the commit uses, and the unsent checks of that turn.
-    turn: Option<u64>,
+    /// The latch on scopes that the commit uses, and the unsent checks of that latch.
+    latch: Option<u64>,
     checks: Vec<ScopeRequest>,
     pub(super) bytes: usize,
     /// How long the commit may go without progress.
@@ -144,7 +144,7 @@ pub(super) enum Progress {
 impl Run {
     pub(super) fn new(mut commit: LargeCommit, limit: PartSize, timeout: Duration) -> Result<Self, Error> {
         let is_draining = commit.is_draining;
-        let (turn, checks) = commit.turn.take().unzip();
+        let (latch, checks) = commit.latch.take().unzip();
         let (parts, primary_key) = parts::plan(commit, limit).ok_or_else(|| {
             let rule =
                 "a large commit needs a key, and allows each key one condition on its version and one write";
@@ -156,7 +156,7 @@ impl Run {
             primary_key,
             limit,
             is_draining,
-            turn,
+            latch,
             checks: checks.unwrap_or_default(),
             bytes,
             timeout,
@@ -167,7 +167,7 @@ impl Run {
     }
 
     pub(super) const fn may_restart(&self) -> bool {
-        self.turn.is_none()
+        self.latch.is_none()
     }
 
     /// Whether a `Stage` that was just answered counts as progress. Repeating earlier attempts does so only for a while.
@@ -250,20 +250,21 @@ impl Run {
         }
         let call = LargeCall::Stage { id, growth: staging.growth, is_draining: self.is_draining, parts };
         let mut command = call.to_command();
-        if self.turn.is_some() {
-            command = Envelope::wrap(CommitOptions { turn: self.turn, ..CommitOptions::default() }, &command);
+        if self.latch.is_some() {
+            command =
+                Envelope::wrap(CommitOptions { latch: self.latch, ..CommitOptions::default() }, &command);
         }
         Some(LargeStep { parent: Some(key), share: Some(*current), slots: staging.share.slots, command })
     }
 
-    /// Whether all parts are staged, and the turn is still to be confirmed.
+    /// Whether all parts are staged, and the latch is still to be confirmed.
     pub(super) const fn is_checking(&self) -> bool {
         let Attempt { id, shares, current, is_deciding, .. } = &self.attempt;
         id.is_some() && *current == shares.len() && !*is_deciding
     }
 
-    /// The next check of the turn, once all keys are locked. The commit takes effect at an instant between the last lock and
-    /// the first check, at which neither its keys nor its scopes can have changed.
+    /// The next check of the latch, once all keys are locked. The commit takes effect at an instant between the last lock
+    /// and the first check, at which neither its keys nor its scopes can have changed.
     pub(super) fn next_check(&mut self, key: Key) -> Option<LargeStep> {
         let may_check = self.is_checking() && self.attempt.steps.len() < CHECKS_WINDOW;
         let check = self.checks.pop_if(|_| may_check)?;
@@ -342,8 +343,8 @@ impl Run {
                 attempt.staged += 1;
             }
             (LargeReply::Conflict, Some(_)) => return Progress::Commit(conflict()),
-            // The holder of the lock may be waiting for the turn.
-            (LargeReply::Locked(_), Some(_)) if self.turn.is_some() => return Progress::Commit(conflict()),
+            // The holder of the lock may be waiting for the latch.
+            (LargeReply::Locked(_), Some(_)) if self.latch.is_some() => return Progress::Commit(conflict()),
             // A commit with locks waits only for commits with higher IDs, so no cycle can form.
             (LargeReply::Locked(Some(holder)), Some(_))
                 if attempt.staged > 0 && Some(*holder) < attempt.id =>

@@ -12,8 +12,8 @@ use haystack_wire::message::data::{
     self, Action, Call, Locked, Remote, TIMEOUT_MAX_MS, Transaction, TransactionId, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::latch::{CommitOptions, Guard};
 use haystack_wire::message::rows::Base;
-use haystack_wire::message::turn::{CommitOptions, Guard};
 use haystack_wire::slot::slot_of;
 
 use crate::calls::{distinct_keys, guard, work_time};

@@ -19,7 +19,7 @@ use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Response, TRANSACTION_BYTES_MAX};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::turn::CommitOptions;
+use haystack_wire::message::latch::CommitOptions;
 
 use crate::calls::TOO_LARGE;
 use crate::coordinator::{Coordinator, Phase};
@@ -95,8 +95,8 @@ pub(super) fn next_call(
     Some(prepare)
 }
 
-/// Passes the outcome of a `Prepare` to its try. `op` has already left the table. Returns the try, the turns that it must
-/// release, and then its next step.
+/// Passes the outcome of a `Prepare` to its try. `op` has already left the table. Returns the try, the latches that it
+/// must release, and then its next step.
 pub(super) fn end(
     now: Instant,
     (key, op): (Key, &Op),
@@ -128,14 +128,14 @@ pub(super) fn end(
         Err(Error::Refused(refusal)) if refusal.is_final() => Step::Fail(Error::Refused(refusal)),
         // Whoever holds the key will probably change it, and waiting would take a round trip per partition.
         Err(Error::Refused(Refusal::Overloaded)) if may_fall_back && is_optimistic => {
-            releases = coordinator.end_turn(map);
+            releases = coordinator.end_latch(map);
             Step::Answer(Answer::NeverApplies)
         }
         Err(error) if may_fall_back => {
             participants.locking = Locking::Interrupted;
-            // The holder of the busy key may be waiting for this transaction's turn in a later partition.
+            // The holder of the busy key may be waiting for this transaction's latch in a later partition.
             if matches!(error, Error::Refused(Refusal::Overloaded)) {
-                releases = coordinator.end_turn(map);
+                releases = coordinator.end_latch(map);
             }
             Step::Prepare
         }

@@ -6,7 +6,7 @@
 use haystack_wire::message::client::{Decline, Outcome, Refusal};
 use haystack_wire::message::data::Response;
 use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::turn::CommitOptions;
+use haystack_wire::message::latch::CommitOptions;
 
 use crate::data::Request;
 use crate::work::Work;
@@ -34,8 +34,8 @@ fn decline_of(work: &Work) -> Option<Decline> {
     let of_options = |options: CommitOptions, is_guarded: bool| {
         if !options.no_unacked.is_empty() {
             Some(Decline::Unacked)
-        } else if options.is_merged && (!is_guarded || options.turn.is_some()) {
-            // A guard is unlikely to fail during a turn.
+        } else if options.is_merged && (!is_guarded || options.latch.is_some()) {
+            // A guard is unlikely to fail under a latch.
             Some(Decline::Watched)
         } else {
             is_guarded.then_some(Decline::Guard)

@@ -83,7 +83,7 @@ pub(super) fn on_refused(
         }
         Refusal::Overloaded => match (&op.work, op.state) {
             // The leader keeps the request's place in the queue, and a pause would leave the keys unused.
-            (work, State::Sent(since)) if work.takes_turn() && now - since >= QUEUED_TAKE_MIN => {
+            (work, State::Sent(since)) if work.takes_latch() && now - since >= QUEUED_TAKE_MIN => {
                 Step::Reroute
             }
             // A parallel `Prepare` must not wait for a key, because its try may hold locks in later partitions.

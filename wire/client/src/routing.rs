@@ -12,7 +12,7 @@ use haystack_wire::message::client::{Command, Request, RequestBody, WriteRequest
 use haystack_wire::message::data::Call;
 use haystack_wire::message::directory::{Partition, PartitionMap};
 use haystack_wire::message::download::DownloadRequest;
-use haystack_wire::message::turn::Envelope;
+use haystack_wire::message::latch::Envelope;
 
 use crate::calls::fence;
 use crate::data::{self, AdminTarget};

@@ -64,7 +64,7 @@ impl Transactions {
             coordinator.phase = Phase::Executing;
             return None;
         }
-        // The try holds no lock yet, so no `Prepare` waits for it. A turn that it holds times out.
+        // The try holds no lock yet, so no `Prepare` waits for it. A latch that it holds times out.
         if !self.has_room(finishing) || self.deferred.front().is_some_and(|first| *first != entry.key) {
             entry.wait_in(State::Deferred);
             self.deferred.push_back(entry.key);
@@ -79,8 +79,8 @@ impl Transactions {
         self.participating += coordinator.participant_count;
         participants.set_timeout(partitions, answer_time.bound(), coordinator.slow_tries);
         let is_first_try = coordinator.id.is_none();
-        // A turn may not cover all keys, and waiting for another key while holding the turn could deadlock.
-        if is_first_try && (partitions > 2 || coordinator.commit.options.turn.is_some()) {
+        // A latch may not cover all keys, and waiting for another key while holding the latch could deadlock.
+        if is_first_try && (partitions > 2 || coordinator.commit.options.latch.is_some()) {
             participants.locking = Locking::Parallel;
         }
         coordinator.phase = Phase::Preparing;
@@ -106,8 +106,8 @@ impl Transactions {
         coordinator.phase = Phase::New;
         coordinator.local = coordinator.slots;
         self.participating -= core::mem::take(&mut coordinator.participant_count);
-        // The next try waits for its first partition again, which could deadlock if it kept turns in later ones.
-        let releases = coordinator.end_turn(map);
+        // The next try waits for its first partition again, which could deadlock if it kept latches in later ones.
+        let releases = coordinator.end_latch(map);
         let id = *coordinator.id.get_or_insert(key.id());
         let next = ops.insert(next);
         self.restarted.insert(id, next);

@@ -30,7 +30,7 @@ pub(super) enum Work {
     Open,
     /// Closes a session in the operation's group.
     Close,
-    /// A `Release` that the client sends for a turn that a transaction's own calls will not end.
+    /// A `Release` that the client sends for a latch that a transaction's own calls will not end.
     Release(KeyRequest),
     /// A `Prepare` or `Finish` that the client sends for a transaction.
     Part(Box<Part>),
@@ -134,8 +134,8 @@ impl Work {
         Some(request.wait().min(Duration::from_millis(WATCH_WAIT_MAX_MS.into()))).filter(|it| !it.is_zero())
     }
 
-    /// Whether the request waits in the leader's queue for a turn.
-    pub(super) const fn takes_turn(&self) -> bool {
+    /// Whether the request waits in the leader's queue for a latch.
+    pub(super) const fn takes_latch(&self) -> bool {
         matches!(self, Self::Request(Request::Keys(KeyRequest::Take { .. }) | Request::Scope(_)))
     }
 
@@ -143,7 +143,7 @@ impl Work {
     /// measures the cluster's speed.
     #[inline]
     pub(super) fn is_prompt(&self) -> bool {
-        self.wait().is_none() && !self.takes_turn() && !matches!(self, Self::Forward(_) | Self::LargeStep(_))
+        self.wait().is_none() && !self.takes_latch() && !matches!(self, Self::Forward(_) | Self::LargeStep(_))
     }
 
     /// Whether the request is a read for which the leader must prove that it still leads.

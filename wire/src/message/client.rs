@@ -14,7 +14,7 @@
 //! | 6 | Only in the log: a time stamp, then a command or call. See `data::stamp` |
 //! | 16 to 24, 26, 64 | A `data::Call` |
 //! | 25 | A `large::LargeCall` follows |
-//! | 30, 31 | A `turn::Envelope`, within which 29 marks a filter |
+//! | 30, 31 | A `latch::Envelope`, within which 29 marks a filter |
 //! | 32 to 36, 47 to 50, 65 | A `data::Query` |
 //! | 37 to 39 | A `fetch::KeyRequest` |
 //! | 40 to 46, 52 to 54 | A `backup::BackupRequest` |
@@ -366,13 +366,13 @@ impl Refusal {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decline {
-    /// The commit [is merged](super::turn::CommitOptions::is_merged), and one of its keys is watched.
+    /// The commit [is merged](super::latch::CommitOptions::is_merged), and one of its keys is watched.
     Watched,
-    /// A key in the commit's [filter](super::turn::CommitOptions::no_unacked) may have unacknowledged deliveries.
+    /// A key in the commit's [filter](super::latch::CommitOptions::no_unacked) may have unacknowledged deliveries.
     Unacked,
-    /// A key of the commit's [`Guard`](super::turn::Guard) may have been set.
+    /// A key of the commit's [`Guard`](super::latch::Guard) may have been set.
     Guard,
-    /// The commit [is immediate](super::turn::CommitOptions::is_immediate), and would wait or fail.
+    /// The commit [is immediate](super::latch::CommitOptions::is_immediate), and would wait or fail.
     Contended,
     /// The commit has predecessors, so a full partition cannot tell whether it fits.
     Predecessors,

@@ -595,8 +595,8 @@ pub enum Response {
     Tracker(u64),
     /// Whether bulk work is making progress in the partition.
     Progress(bool),
-    /// A turn on [scopes](super::scope) has lasted since this log position.
+    /// A latch on [scopes](super::scope) has lasted since this log position.
     Held(LogIndex),
-    /// The tracker or the turn on scopes has ended, or is unknown.
+    /// The tracker or the latch on scopes has ended, or is unknown.
     Ended,
 }

@@ -1,4 +1,4 @@
-//! The reads and turns that precede a commit (docs/internals/partitions.md#turns).
+//! The reads and latches that precede a commit (docs/internals/partitions.md#latches).
 
 mod codec;
 
@@ -24,10 +24,10 @@ pub enum KeyRequest {
         selections: Vec<Selector>,
     },
     /// Waits behind earlier writers of the keys, reserves them, and then reads them like `Fetch`. Other writes wait
-    /// until the holder commits, releases the turn or times out.
+    /// until the holder commits, releases the latch or times out.
     Take {
-        /// A random number that identifies the turn. Only retries and renewals may repeat it in a partition.
-        turn: u64,
+        /// A random number that identifies the latch. Only retries and renewals may repeat it in a partition.
+        latch: u64,
         /// How long the keys stay reserved.
         hold: Hold,
         /// The keys to reserve and read.
@@ -35,14 +35,14 @@ pub enum KeyRequest {
         /// What to read of them.
         selections: Vec<Selector>,
     },
-    /// Ends or cancels a turn without a commit. Answered like an `Observe` of no keys.
+    /// Ends or cancels a latch without a commit. Answered like an `Observe` of no keys.
     Release {
-        /// The turn to end.
-        turn: u64,
-        /// Any key of the turn in this partition, for routing.
+        /// The latch to end.
+        latch: u64,
+        /// Any key of the latch in this partition, for routing.
         key: Bytes,
     },
-    /// Asks whether a renewable turn or a large commit is making progress in the partition of this key. Answered by
+    /// Asks whether a renewable latch or a large commit is making progress in the partition of this key. Answered by
     /// [`Response::Progress`](super::data::Response::Progress).
     Progress(Bytes),
 }
@@ -63,12 +63,12 @@ impl KeyRequest {
     }
 }
 
-/// How long a turn lasts after it is granted.
+/// How long a latch lasts after it is granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hold {
-    /// This long, up to [`HOLD_MAX_MS`](super::turn::HOLD_MAX_MS).
+    /// This long, up to [`HOLD_MAX_MS`](super::latch::HOLD_MAX_MS).
     Millis(u32),
-    /// Each further such `Take` renews the turn, and adds its keys without waiting.
+    /// Each further such `Take` renews the latch, and adds its keys without waiting.
     Renewable,
 }
 

@@ -1,4 +1,4 @@
-//! Turns on all keys with a prefix, which isolate the listings of a script or a transaction
+//! Latches on all keys with a prefix, which isolate the listings of a script or a transaction
 //! (daemon/resp/src/execution/job/scopes.rs).
 //!
 //! None of this enters the log. It needs [`Feature::Scopes`](crate::level::Feature::Scopes).
@@ -12,20 +12,20 @@ use super::limits::KEY_LIMIT;
 use crate::codec::{Encode as _, decode_whole};
 use crate::ids::LogIndex;
 
-/// The most scopes of one turn.
+/// The most scopes of one latch.
 pub const SCOPES_MAX: usize = 64;
-/// The most keys that a turn reserves in one partition beside its scopes.
+/// The most keys that a latch reserves in one partition beside its scopes.
 pub const KEYS_MAX: usize = 1024;
 
-/// A request about a turn in one partition. It travels like a [`Query`](super::data::Query) behind the byte 63, and may be
-/// repeated. It needs all rights.
+/// A request about a latch in one partition. It travels like a [`Query`](super::data::Query) behind the byte 63, and may
+/// be repeated. It needs all rights.
 ///
 /// Answered by [`Response::Held`](super::data::Response::Held) or [`Response::Ended`](super::data::Response::Ended).
-/// A turn is renewed and released like any other that is renewable.
+/// A latch is renewed and released like any other that is renewable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScopeRequest {
-    /// A random number that identifies the turn.
-    pub turn: u64,
+    /// A random number that identifies the latch.
+    pub latch: u64,
     /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
     pub slots: SlotRange,
     /// What to do.
@@ -42,7 +42,7 @@ pub enum Step {
         /// Further keys to reserve.
         keys: Vec<Bytes>,
     },
-    /// Asks whether the turn has lasted ever since its grant. The leader confirms with a majority that it still leads.
+    /// Asks whether the latch has lasted ever since its grant. The leader confirms with a majority that it still leads.
     Check {
         /// The log position of the grant.
         since: LogIndex,
@@ -76,7 +76,7 @@ pub fn contains(outer: &Scope, inner: &Scope) -> bool {
     outer.database == inner.database && inner.prefix.starts_with(&outer.prefix)
 }
 
-record!(ScopeRequest { turn: Fixed, slots: Plain, step: Plain });
+record!(ScopeRequest { latch: Fixed, slots: Plain, step: Plain });
 tagged!(Step {
     1 => Take { scopes: Many::of(SCOPES_MAX, 2, Plain), keys: Many::of(KEYS_MAX, 1, Blob(KEY_LIMIT)) },
     2 => Check { since: Plain },
@@ -98,7 +98,7 @@ mod tests {
             ),
             (Step::Check { since: LogIndex(9) }, "3f 0000000000000007 0001 0002 02 09"),
         ] {
-            let request = ScopeRequest { turn: 7, slots: SlotRange { first: Slot(1), last: Slot(2) }, step };
+            let request = ScopeRequest { latch: 7, slots: SlotRange { first: Slot(1), last: Slot(2) }, step };
             let bytes = request.to_command();
             assert_eq!(format!("{bytes:x}"), golden.replace(' ', ""));
             assert_eq!((Kind::of(&bytes), ScopeRequest::of(&bytes)), (Kind::Query, Some(request)));

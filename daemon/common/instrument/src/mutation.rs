@@ -387,8 +387,8 @@ mutations! {
         PipelinedReadsUnvalidated,
         /// A write across partitions locks keys without checking that all its partitions are available.
         PartitionsNotProbed,
-        /// After a conflict, a job tries again without taking a turn.
-        TurnNotTaken,
+        /// After a conflict, a job tries again without taking a latch.
+        LatchNotTaken,
         /// A leader holds a `Wait` although its key has changed since the gateway read it.
         WaitIgnoresState,
         /// A blocking pop of unknown outcome is tried again instead of being resolved.
@@ -399,8 +399,8 @@ mutations! {
         DeliveryNotPending,
         /// A commit omits the removal of a consumer group's pending entries.
         AcknowledgedEntryKept,
-        /// A job that has taken a turn commits without checking the versions that it read.
-        TurnReplacesValidation,
+        /// A job that has taken a latch commits without checking the versions that it read.
+        LatchReplacesValidation,
         /// A job posts its messages separately, before it knows whether its commit succeeds.
         PublishBeforeCommit,
         /// A commit tests only that a watched key is absent, not that it has stayed so.
@@ -421,10 +421,10 @@ mutations! {
         SupplyMixesVersions,
         /// A job without writes does not validate the keys that it has read on demand.
         SupplyUnvalidated,
-        /// A repeated request for a turn joins the end of the leader's queue.
+        /// A repeated request for a latch joins the end of the leader's queue.
         RetryLosesPlace,
-        /// A job keeps its turn while its read of a discovered key waits for a lock.
-        TurnKeptWhileStalled,
+        /// A job keeps its latch while its read of a discovered key waits for a lock.
+        LatchKeptWhileStalled,
         /// A gateway that withdraws closes a connection without replies, although its pipeline may have written.
         WithdrawalHidesWrite,
         /// A gateway withdraws as soon as its requests are late.
@@ -496,7 +496,7 @@ mutations! {
         EvictsRewritten,
         /// A flush does not wait for the transactions that have locked its keys.
         FlushIgnoresLocks,
-        /// A write changes a key in a scope that a turn holds.
+        /// A write changes a key in a scope that a latch holds.
         WriteIgnoresScope,
         /// A blind write does so.
         BlindWriteIgnoresScope,
@@ -504,9 +504,9 @@ mutations! {
         StageIgnoresScope,
         /// A leader grants a scope before the entries in its log are applied.
         ScopeUndrained,
-        /// A leader confirms a turn on scopes that it does not have.
+        /// A leader confirms a latch on scopes that it does not have.
         ScopeUnchecked,
-        /// A job lists keys outside the scopes of its turn.
+        /// A job lists keys outside the scopes of its latch.
         ListingOutsideScope,
         /// A flush also hides keys that are written after it.
         FlushHidesLaterWrites,

@@ -139,7 +139,7 @@ impl Group {
             && !self.replica.broadcast.stopped()
             && self.unapplied_evictions().count() < UNAPPLIED_MAX;
         let Some(store) = self.store().filter(|_| may_propose) else { return 0 };
-        // Evicting a key that has a turn would be safe, but its holder would have to start again.
+        // Evicting a key that has a latch would be safe, but its holder would have to start again.
         let is_busy = |key: &[u8]| self.requests.is_reserved(now, key);
         let (victims, bytes) =
             store.keys().choose_victims(goal.min(ENTRY_BYTES_MAX), keys_max, age_min, rng, is_busy);

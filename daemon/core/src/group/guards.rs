@@ -11,7 +11,7 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, SessionId};
 use haystack_wire::message::client::{BorrowedWrite, Decline, Refusal};
 use haystack_wire::message::data::{Call, Condition, Observed, Test, unstamp};
-use haystack_wire::message::turn::Guard;
+use haystack_wire::message::latch::Guard;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::replica::Replica;

@@ -13,7 +13,7 @@ use haystack_wire::message::backup::{BackupRequest, Step};
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::TransactionId;
 use haystack_wire::message::large::{FIRST_PLAIN_PART, LargeCall, LargeReply, OPEN_TIMEOUT_MS, Share};
-use haystack_wire::message::turn::Envelope;
+use haystack_wire::message::latch::Envelope;
 
 use super::context::Context;
 use super::replica::Replica;

@@ -59,9 +59,9 @@ pub(super) enum Target {
     Leadership,
     /// Nothing: a `Wait` or a tracker's poll has timed out. A deposed leader must not answer it, or the client would keep waiting there.
     WaitTimeout,
-    /// Nothing: the `Take` of this turn waits elsewhere, and only needs the confirmation. This read gets no reply.
-    Turn(u64),
-    /// Whether this turn has held its scopes ever since this log index.
+    /// Nothing: the `Take` of this latch waits elsewhere, and only needs the confirmation. This read gets no reply.
+    Latch(u64),
+    /// Whether this latch has held its scopes ever since this log index.
     Scopes(u64, LogIndex),
     /// The number of keys, once the locks taken below the index are released. The read's round sets the index.
     Count(SlotRange, LogIndex),
@@ -93,7 +93,7 @@ impl Target {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Get(key) => key.len(),
-            Self::Leadership | Self::WaitTimeout | Self::Turn(_) | Self::Scopes(..) => 0,
+            Self::Leadership | Self::WaitTimeout | Self::Latch(_) | Self::Scopes(..) => 0,
             Self::Count(..) | Self::Census(..) => COUNT_BYTES,
             Self::Items(keys) => key_bytes(keys),
             Self::Fetch(keys, selections) => key_bytes(keys) + selection_bytes(selections),

@@ -18,13 +18,14 @@ use haystack_wire::message::client::{
 use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
 use haystack_wire::message::fetch::{Hold, KeyRequest};
 use haystack_wire::message::large::{LargeCall, LargeReply};
+use haystack_wire::message::latch::{CommitOptions, Envelope, Guard};
 use haystack_wire::message::tracking::TrackRequest;
-use haystack_wire::message::turn::{CommitOptions, Envelope, Guard};
 use haystack_wire::time::earliest;
 
 use super::blocked::Blocked;
 use super::context::Context;
 use super::guards::Guards;
+use super::latches::{Attempt, Latches, Work, Writer, resubmit};
 use super::merged::writes_watched_key;
 use super::prefetch::prefetch_reads;
 use super::proposals::{Proposal, Proposals};
@@ -32,7 +33,6 @@ use super::reads::{Asked, ListOptions, Read, Reads, Target};
 use super::replica::Replica;
 use super::resolver::Resolver;
 use super::trackers::Trackers;
-use super::turns::{Attempt, Turns, Work, Writer, resubmit};
 use super::waiting::{Awaited, Waiter, Waiting};
 use super::waits::Waits;
 use super::watchers::{Watch, Watchers, typed_changes};
@@ -126,7 +126,7 @@ pub(super) struct Requests {
     waiting: Waiting,
     blocked: Blocked,
     /// `None` unless a writer has recently held or waited for a key.
-    turns: Option<Box<Turns>>,
+    latches: Option<Box<Latches>>,
     /// `None` once the entries that guards were checked against are applied.
     guards: Option<Box<Guards>>,
     pub(super) watchers: Watchers,
@@ -152,7 +152,7 @@ impl Requests {
             reads,
             waiting,
             blocked,
-            turns: None,
+            latches: None,
             guards: None,
             waits,
             trackers: None,
@@ -253,7 +253,7 @@ impl Requests {
     }
 
     pub(super) fn is_reserved(&self, now: Instant, key: &[u8]) -> bool {
-        self.turns.as_ref().is_some_and(|turns| turns.is_reserved(now, key))
+        self.latches.as_ref().is_some_and(|latches| latches.is_reserved(now, key))
     }
 
     pub(super) fn on_key_request(
@@ -265,7 +265,7 @@ impl Requests {
         has_large_commit: bool,
     ) -> Handled {
         let (Ok(request), Some(store)) =
-            (decode_whole::<KeyRequest>(request, "turn request"), cx.replica.store())
+            (decode_whole::<KeyRequest>(request, "latch request"), cx.replica.store())
         else {
             return cx.refuse(reply_to, id, Refusal::Malformed);
         };
@@ -281,14 +281,14 @@ impl Requests {
                 let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
                 self.blocked.serve_read(cx, &mut self.waiting, read, time);
             }
-            KeyRequest::Take { turn, hold, keys, selections }
-                if self.turns.as_ref().is_none_or(|turns| turns.may_take(turn, &keys)) =>
+            KeyRequest::Take { latch, hold, keys, selections }
+                if self.latches.as_ref().is_none_or(|latches| latches.may_take(latch, &keys)) =>
             {
                 let attempt = Attempt { reply_to, id, work: Work::Take { keys, selections, hold } };
-                self.turns.get_or_insert_default().take(cx, &mut self.reads, turn, attempt);
+                self.latches.get_or_insert_default().take(cx, &mut self.reads, latch, attempt);
             }
-            KeyRequest::Take { turn, hold: Hold::Renewable, keys, selections } => {
-                self.turns.iter_mut().for_each(|turns| turns.renew(cx.now, turn, &keys));
+            KeyRequest::Take { latch, hold: Hold::Renewable, keys, selections } => {
+                self.latches.iter_mut().for_each(|latches| latches.renew(cx.now, latch, &keys));
                 return self.on_read(cx, reply_to, id, Target::Fetch(keys, selections));
             }
             // A peek at a new leader, and a repeated or late `Take`, are ordinary reads.
@@ -297,11 +297,11 @@ impl Requests {
             }
             KeyRequest::Progress(_) => {
                 let is_active =
-                    has_large_commit || self.turns.as_ref().is_some_and(|turns| turns.has_renewable());
+                    has_large_commit || self.latches.as_ref().is_some_and(|latches| latches.has_renewable());
                 cx.reply(reply_to, id, Response::Progress(is_active).into());
             }
-            KeyRequest::Release { turn, .. } => {
-                self.turns.get_or_insert_default().end_turn(cx, turn);
+            KeyRequest::Release { latch, .. } => {
+                self.latches.get_or_insert_default().end_latch(cx, latch);
                 let at = cx.replica.broadcast.applied();
                 cx.reply(reply_to, id, Response::Observed { at, keys: Vec::new() }.into());
             }
@@ -361,15 +361,15 @@ impl Requests {
         };
         let guard = envelope.as_ref().and_then(|_| Guard::of(request));
         let submission = Submission { reply_to, id, request, command, options, guard: guard.as_ref() };
-        if self.turns.as_ref().is_some_and(|turns| turns.has_places())
-            || options.turn.is_some()
+        if self.latches.as_ref().is_some_and(|latches| latches.has_places())
+            || options.latch.is_some()
             || Call::is_prepare(command)
             || Call::is_flush(command)
             || matches!(verdict, Ok(Admitted::Wait(_)))
         {
-            let mut turns = self.turns.take().unwrap_or_default();
-            self.submit_in_turn(cx, &mut turns, submission, verdict);
-            self.turns = Some(turns);
+            let mut latches = self.latches.take().unwrap_or_default();
+            self.submit_in_order(cx, &mut latches, submission, verdict);
+            self.latches = Some(latches);
         } else if let Err(refusal) = self.submit(cx, submission, verdict) {
             cx.refuse(reply_to, id, refusal);
         }
@@ -380,8 +380,8 @@ impl Requests {
     /// command can share their commits. Safety depends on this only in a held scope, for which a blind write cannot queue.
     fn meets_other_writers(&mut self, cx: &Context<'_>, write: &[u8]) -> bool {
         Call::first_key(write).is_some_and(|key| {
-            self.turns.as_ref().is_some_and(|turns| turns.is_reserved(cx.now, key))
-                || self.turns.as_ref().is_some_and(|turns| turns.holds_scope_of(key))
+            self.latches.as_ref().is_some_and(|latches| latches.is_reserved(cx.now, key))
+                || self.latches.as_ref().is_some_and(|latches| latches.holds_scope_of(key))
                     && !mutated!(cx.replica, BlindWriteIgnoresScope)
                 || self.waits.has_key(key)
                 || self.guards.get_or_insert_default().has_transaction_on(cx.replica, key)
@@ -389,10 +389,10 @@ impl Requests {
     }
 
     /// Submits a command if no other request has priority on its keys, and queues it otherwise.
-    fn submit_in_turn(
+    fn submit_in_order(
         &mut self,
         cx: &mut Context<'_>,
-        turns: &mut Turns,
+        latches: &mut Latches,
         submission: Submission<'_>,
         mut verdict: Result<Admitted, Refusal>,
     ) {
@@ -402,35 +402,35 @@ impl Requests {
         if let (Some(writer), Some(store)) = (&writer, cx.replica.store()) {
             let is_blocked = match verdict {
                 Ok(Admitted::Wait(_)) => true,
-                Ok(Admitted::Append(_)) => turns.blocks(store, writer, options.turn, reply_to.received),
+                Ok(Admitted::Append(_)) => latches.blocks(store, writer, options.latch, reply_to.received),
                 Ok(Admitted::Answer(_)) | Err(_) => false,
             };
-            if is_blocked && is_stage && options.turn.is_some() {
-                // Its turn holds scopes in later partitions too, so waiting could deadlock.
+            if is_blocked && is_stage && options.latch.is_some() {
+                // Its latch holds scopes in later partitions too, so waiting could deadlock.
                 verdict = Ok(Admitted::Answer(LargeReply::Locked(None).into()));
-            } else if turns.is_obsolete(writer) || is_blocked && options.is_immediate {
+            } else if latches.is_obsolete(writer) || is_blocked && options.is_immediate {
                 // The client would repeat an `Execute` after `Overloaded`, and so wait after all.
                 let is_final = options.is_immediate && Call::is_execute(command);
                 verdict =
                     Err(if is_final { Refusal::Declined(Decline::Contended) } else { Refusal::Overloaded });
             } else if is_blocked {
-                // The turn does not cover all keys of this commit. Holding some while waiting for others could deadlock.
-                if let Some(turn) = options.turn {
-                    turns.end_turn(cx, turn);
+                // The latch does not cover all keys of this commit. Holding some while waiting for others could deadlock.
+                if let Some(latch) = options.latch {
+                    latches.end_latch(cx, latch);
                 }
                 let attempt = Attempt { reply_to, id, work: Work::Command(request.clone()) };
-                return turns.enqueue(cx, writer, attempt, true);
+                return latches.enqueue(cx, writer, attempt, true);
             }
         } else if let Ok(Call::Finish { id, updates, .. }) = decode_whole(command, "call") {
-            turns.handle_finish(cx, id, !updates.is_empty());
+            latches.handle_finish(cx, id, !updates.is_empty());
         }
         let result = self.submit(cx, submission, verdict);
-        // The client retries after `Overloaded`, and then still needs its turn. So does a large commit until its check.
-        if let Some(turn) = options.turn.filter(|_| result != Err(Refusal::Overloaded) && !is_stage) {
-            turns.end_turn(cx, turn);
+        // The client retries after `Overloaded`, and then still needs its latch. So does a large commit until its check.
+        if let Some(latch) = options.latch.filter(|_| result != Err(Refusal::Overloaded) && !is_stage) {
+            latches.end_latch(cx, latch);
         }
         if let Some(writer) = writer {
-            turns.leave(cx, writer, id, result.clone().ok().flatten());
+            latches.leave(cx, writer, id, result.clone().ok().flatten());
         }
         if let Err(refusal) = result {
             cx.refuse(reply_to, id, refusal);
@@ -693,8 +693,8 @@ impl Requests {
                 *confirmed = asked.at;
             }
             match read.target {
-                Target::Turn(turn) => self.turns.iter_mut().for_each(|turns| turns.confirm(turn)),
-                Target::Scopes(turn, since) => self.answer_check(cx, &read, turn, since),
+                Target::Latch(latch) => self.latches.iter_mut().for_each(|latches| latches.confirm(latch)),
+                Target::Scopes(latch, since) => self.answer_check(cx, &read, latch, since),
                 _ => self.blocked.serve_read(cx, &mut self.waiting, read, time),
             }
         }
@@ -706,9 +706,9 @@ impl Requests {
     pub(super) fn unblock(&mut self, cx: &mut Context<'_>) -> bool {
         self.blocked.unblock(cx, &mut self.waiting);
         self.guards.take_if(|guards| guards.end <= cx.replica.broadcast.applied());
-        if let Some(turns) = &mut self.turns {
-            turns.advance(cx, &mut self.blocked, &mut self.waiting);
-            self.turns.take_if(|turns| turns.is_idle());
+        if let Some(latches) = &mut self.latches {
+            latches.advance(cx, &mut self.blocked, &mut self.waiting);
+            self.latches.take_if(|latches| latches.is_idle());
         }
         !self.blocked.is_empty()
     }
@@ -790,7 +790,7 @@ impl Requests {
         earliest([
             self.waiting.poll_timeout(),
             self.blocked.poll_timeout(),
-            self.turns.as_ref().and_then(|turns| turns.poll_timeout()),
+            self.latches.as_ref().and_then(|latches| latches.poll_timeout()),
             self.trackers.as_ref().map(|trackers| trackers.poll_timeout()),
         ])
     }
@@ -815,14 +815,14 @@ impl Requests {
         self.refuse_waiting(replica, &Refusal::NotLeader, sink);
     }
 
-    /// Refuses the reads, the waiting requests and the queued writers, and drops all turns and trackers.
+    /// Refuses the reads, the waiting requests and the queued writers, and drops all latches and trackers.
     pub(super) fn refuse_waiting(&mut self, replica: &Replica, why: &Refusal, sink: &mut Sink) {
         // Another leader may replace the unapplied entries.
         self.guards = None;
-        for attempt in self.turns.take().into_iter().flat_map(|turns| turns.into_attempts()) {
+        for attempt in self.latches.take().into_iter().flat_map(|latches| latches.into_attempts()) {
             replica.refuse(attempt.reply_to, attempt.id, why.clone(), sink);
         }
-        for read in self.reads.drain().filter(|read| !matches!(read.target, Target::Turn(_))) {
+        for read in self.reads.drain().filter(|read| !matches!(read.target, Target::Latch(_))) {
             replica.refuse(read.reply_to, read.id, why.clone(), sink);
         }
         for waiter in self.waiting.drain() {

@@ -9,8 +9,8 @@ use haystack_wire::message::data::{Call, Kind};
 use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::forward::ForwardRequest;
+use haystack_wire::message::latch::Envelope;
 use haystack_wire::message::scope::ScopeRequest;
-use haystack_wire::message::turn::Envelope;
 
 /// Whether a client with these rights may make the request.
 pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
@@ -23,12 +23,12 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
             // Only a gateway checks its user's rights to flush, and records the flush in the audit trail.
             Kind::Call if Call::is_flush(bytes) => false,
             Kind::Query if ForwardRequest::matches(bytes) => false,
-            // A turn on scopes can stop all writers.
+            // A latch on scopes can stop all writers.
             Kind::Query if ScopeRequest::matches(bytes) => false,
             Kind::Query if DownloadRequest::matches(bytes) => permits_download(rights, request, bytes),
             Kind::Call => rights.write && (rights.read || !returns_values(bytes)),
             Kind::Query if KeyRequest::matches(bytes) => {
-                rights.read && rights.write || permits_turn_request(rights, bytes)
+                rights.read && rights.write || permits_latch_request(rights, bytes)
             }
             Kind::Query => rights.read && (rights.admin || !BackupRequest::needs_admin(bytes)),
         },
@@ -48,9 +48,9 @@ fn permits_download(rights: Rights, request: &Request, bytes: &Bytes) -> bool {
     }
 }
 
-/// A turn delays other writers, so taking or releasing one needs the right to write.
-fn permits_turn_request(rights: Rights, request: &Bytes) -> bool {
-    match decode_whole(request, "turn request") {
+/// A latch delays other writers, so taking or releasing one needs the right to write.
+fn permits_latch_request(rights: Rights, request: &Bytes) -> bool {
+    match decode_whole(request, "latch request") {
         Ok(KeyRequest::Fetch { .. }) | Err(_) => rights.read,
         Ok(KeyRequest::Take { .. }) => rights.read && rights.write,
         Ok(KeyRequest::Release { .. } | KeyRequest::Progress(_)) => rights.write,

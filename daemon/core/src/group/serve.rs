@@ -138,8 +138,8 @@ pub(super) fn evaluate(
         }
         Target::Leadership => BackupReply::Done.into(),
         Target::WaitTimeout => Response::Woken(Vec::new()).into(),
-        Target::Turn(_) | Target::Scopes(..) => {
-            unreachable!("the confirmation of a turn goes to the queue of turns")
+        Target::Latch(_) | Target::Scopes(..) => {
+            unreachable!("the confirmation of a latch goes to the queue of latches")
         }
         Target::Count(slots, confirmed) => {
             store.rows().has_slots(*slots)?;

@@ -13,10 +13,10 @@ use haystack_wire::slot::slot_of;
 use super::*;
 
 mod backups;
+mod latches;
 mod leases;
 mod read_rounds;
 mod splits;
-mod turns;
 
 const ORIGIN: ReplyTo =
     ReplyTo { handle: [7, 0], forwarded: false, downloads: false, received: Instant::ZERO };

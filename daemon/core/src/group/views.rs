@@ -152,7 +152,7 @@ impl Group {
         // Apply the remaining decided entries and reply to their clients, before refusing the requests that are still
         // waiting. A split must reach the disk together with the view, or a restart would lose the new group's state.
         self.pump_without_pause(now, sink);
-        // Reads and turns were waiting for the old view's leader, whose confirmation says nothing about the new view.
+        // Reads and latches were waiting for the old view's leader, whose confirmation says nothing about the new view.
         self.requests.refuse_waiting(&self.replica, &Refusal::NotLeader, sink);
         sink.push_back(Out::Entered(self.began()));
         self.succeed(now, successor, sink);

@@ -3,8 +3,8 @@
 //! Each request names a partition's first slot, and its answer tells where that partition ended. If it has split
 //! meanwhile, the next slot gets a request of its own. Partitions never merge, so no slot is flushed twice.
 //!
-//! A request waits at its leader until the keys have no locks (daemon/core/src/group/turns/scopes.rs). If it times out
-//! behind bulk work it is made again, since giving up would leave that partition's keys.
+//! A request waits at its leader until the keys have no locks (daemon/core/src/group/latches/scopes.rs). If it times
+//! out behind bulk work it is made again, since giving up would leave that partition's keys.
 
 use std::collections::BTreeMap;
 

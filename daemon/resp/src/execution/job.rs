@@ -3,8 +3,8 @@
 //! An evaluation that misses data is repeated, in another *pass*, once that data is read.
 //!
 //! No reply leaves a job before the values that it was computed from are known to have existed together. After a
-//! conflict the job takes a turn on its keys, so that its next attempt succeeds. Safety depends on the turn only if the job
-//! [lists keys](scopes).
+//! conflict the job takes a latch on its keys, so that its next attempt succeeds. Safety depends on the latch only if the
+//! job [lists keys](scopes).
 //!
 //! If a unit may write, the leaders answer its reads without consulting a majority, since the result is validated anyway:
 //!
@@ -23,6 +23,7 @@ mod evaluation;
 mod following;
 mod footprints;
 mod inputs;
+mod latch;
 mod lister;
 mod memory;
 mod mutations;
@@ -32,7 +33,6 @@ mod postponed;
 mod read_ahead;
 mod receipts;
 mod scopes;
-mod turn;
 mod unacked;
 
 use std::time::Duration;
@@ -54,7 +54,7 @@ use haystack_wire::sorted::SortedSet;
 use super::backend::{Backend, Deadline, Failure, Outcome, Reader};
 use super::pipelining::CommitPipeline;
 use super::sequences::Sequences;
-use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
+use super::snapshot::{Mode, Round, Seen, Wants, release_latch};
 use super::task::Task;
 use super::unit::{Done, Kind, Method, Route, Unit, Watch};
 use crate::cache::Cache;
@@ -63,26 +63,27 @@ use effort::Effort;
 pub(super) use evaluation::Evaluation;
 use following::Link;
 use inputs::Inputs;
+use latch::Latch;
 use lister::Lister;
 use memory::Memory;
 use scopes::{ScopeTask, Scopes};
-use turn::Turn;
 use unacked::UnackedSearch;
 pub(super) use unacked::removed_keys;
 
-/// After a conflict on a key, jobs that use it take a turn at once for this long.
+/// After a conflict on a key, jobs that use it take a latch at once for this long.
 const CONTENDED_TIME: Duration = Duration::from_secs(1);
-/// The number of a job's turns that omit its discovered keys.
-const NARROW_TURNS: u32 = 2;
-/// A job with more discovered keys keeps them for all its turns, since finding them again would take long.
+/// The number of a job's latches that omit its discovered keys.
+const NARROW_LATCHES: u32 = 2;
+/// A job with more discovered keys keeps them for all its latches, since finding them again would take long.
 const FORGOTTEN_KEYS_MAX: usize = 1024;
 /// A conflict is slow if it has taken more than a unit's timeout divided by this.
 const SLOW_CONFLICT_SHARE: u32 = 6;
 /// After a slow conflict, up to this many keys all count as contended, without a read to find the one that has changed.
 const SUSPECTED_KEYS_MAX: usize = 4;
-/// A job gives up its turn if a further read takes this much longer than usual.
+/// A job gives up its latch if a further read takes this much longer than usual.
 const STALLED_READ_TIME: Duration = Duration::from_millis(30);
-/// A job gives up a renewable turn if a read gets no answer for this long. The read may wait for a writer that waits for the turn.
+/// A job gives up a renewable latch if a read gets no answer for this long. The read may wait for a writer that waits for the
+/// latch.
 const STALLED_TIME: Duration = Duration::from_secs(1);
 
 /// The state that jobs share.
@@ -167,9 +168,9 @@ pub(super) enum Phase {
     Supplied(Supply),
     /// The job reads the listings that the last pass has missed.
     Listing(Lister, Task<Result<(), Failure>>),
-    /// The job takes a turn on its scopes.
+    /// The job takes a latch on its scopes.
     Taking(ScopeTask),
-    /// The job has nothing to write, and checks that its turn on scopes has lasted.
+    /// The job has nothing to write, and checks that its latch on scopes has lasted.
     Checking(ScopeTask),
     /// The job looks for unacknowledged deliveries of the keys that it deletes.
     Searching(Box<UnackedSearch>),
@@ -204,7 +205,7 @@ impl Phase {
     }
 }
 
-/// One try to read, evaluate and commit. After a conflict, [`Job::take_turn`] replaces it.
+/// One try to read, evaluate and commit. After a conflict, [`Job::take_latch`] replaces it.
 #[derive(Debug, Default)]
 struct Attempt {
     link: Link,
@@ -253,7 +254,7 @@ pub(super) struct Job {
     pub(super) phase: Phase,
     attempt: Attempt,
     pub(super) fallbacks: Fallbacks,
-    pub(super) turn: Turn,
+    pub(super) latch: Latch,
     scopes: Scopes,
     /// A retry compares its first read with these, to find the contended keys.
     pub(super) inputs: Inputs,
@@ -288,9 +289,9 @@ impl Job {
         self.read_bytes + self.phase.listing_bytes() + self.evaluation.bytes() + self.attempt.link.lent_bytes
     }
 
-    /// Whether the job has its keys to itself within this gateway, or is too large to queue. Only then may it take turns.
-    fn may_take_turn(&self) -> bool {
-        self.units[0].contention.is_queued || self.policy().renews_turns
+    /// Whether the job has its keys to itself within this gateway, or is too large to queue. Only then may it take latches.
+    fn may_take_latch(&self) -> bool {
+        self.units[0].contention.is_queued || self.policy().renews_latches
     }
 
     /// Whether the job has waited too long for an interpreter or a predecessor. In the other phases, its requests time
@@ -325,7 +326,7 @@ impl Job {
         }
     }
 
-    /// Releases the job's turn before it ends.
+    /// Releases the job's latch before it ends.
     pub(super) fn stop(&mut self, cx: &mut Context<'_>) {
         self.release(cx);
         self.unlink(cx, None);
@@ -335,62 +336,62 @@ impl Job {
         }
     }
 
-    /// Releases the turn if a read of discovered keys is stalled. The read may be waiting for the lock of a transaction
-    /// that waits for this turn.
-    pub(super) fn tend_turn(&mut self, cx: &mut Context<'_>) {
-        if self.policy().renews_turns {
+    /// Releases the latch if a read of discovered keys is stalled. The read may be waiting for the lock of another
+    /// transaction that waits for this latch.
+    pub(super) fn tend_latch(&mut self, cx: &mut Context<'_>) {
+        if self.policy().renews_latches {
             // A wait for scopes can stall too: a job that holds keys of a later partition may write in an earlier one.
-            let has_stalled = self.turn.has_stalled(cx.now, self.phase.is_reading(), self.stall_time(cx));
-            return if has_stalled { self.yield_turn(cx) } else { self.turn.renew(cx) };
+            let has_stalled = self.latch.has_stalled(cx.now, self.phase.is_reading(), self.stall_time(cx));
+            return if has_stalled { self.yield_latch(cx) } else { self.latch.renew(cx) };
         }
         if matches!(
             self.phase,
             Phase::Reading(_, Purpose::Supplement) | Phase::Listing(..) | Phase::Searching(_)
         ) && self.attempt.supplement_start + read_timeout(cx) <= cx.now
-            && self.turn.is_held()
-            && !mutated!(cx.backend, TurnKeptWhileStalled)
+            && self.latch.is_held()
+            && !mutated!(cx.backend, LatchKeptWhileStalled)
         {
-            self.yield_turn(cx);
+            self.yield_latch(cx);
         }
     }
 
-    /// How long a job with a renewable turn waits for an answer.
+    /// How long a job with a renewable latch waits for an answer.
     fn stall_time(&self, cx: &Context<'_>) -> Duration {
         match &self.phase {
             _ if self.scopes.is_empty() => STALLED_TIME,
             // The writer that has locked such a key is likely to wait for the scopes, and all other writers wait with it.
             Phase::Reading(round, Purpose::Supplement)
-                if self.scopes.turns == 1 && round.unanswered().any(|key| !self.scopes.covers(key)) =>
+                if self.scopes.latches == 1 && round.unanswered().any(|key| !self.scopes.covers(key)) =>
             {
                 read_timeout(cx)
             }
-            // Without its turn the job must start again, so it would never finish on a network that is merely slow.
-            _ => STALLED_TIME * self.scopes.turns,
+            // Without its latch the job must start again, so it would never finish on a network that is merely slow.
+            _ => STALLED_TIME * self.scopes.latches,
         }
     }
 
-    /// Whether reading this key would probably stall the turn. Writers lock partitions in slot order.
+    /// Whether reading this key would probably stall the latch. Writers lock partitions in slot order.
     fn would_stall(&self, cx: &Context<'_>, key: &Bytes) -> bool {
         let partition = || cx.backend.client.map()?.partition_of(slot_of(key));
-        self.turn.is_held()
-            && !self.policy().renews_turns
+        self.latch.is_held()
+            && !self.policy().renews_latches
             && !self.inputs.needs.contains_key(key)
             && is_contended(cx.contended, cx.now, key)
             && partition().is_some_and(|it| Some(it.slots().last) < self.inputs.last_slot())
     }
 
-    /// Releases the turn. The next one includes the discovered keys, since it would otherwise stall too.
-    pub(super) fn yield_turn(&mut self, cx: &mut Context<'_>) {
-        self.turn.count = self.turn.count.max(NARROW_TURNS);
+    /// Releases the latch. The next one includes the discovered keys, since it would otherwise stall too.
+    pub(super) fn yield_latch(&mut self, cx: &mut Context<'_>) {
+        self.latch.count = self.latch.count.max(NARROW_LATCHES);
         self.release(cx);
     }
 
     fn release(&mut self, cx: &mut Context<'_>) {
-        if let Some(turn) = self.turn.end() {
+        if let Some(latch) = self.latch.end() {
             if let Phase::Reading(round, _) = &mut self.phase {
-                round.forgo_turn();
+                round.forgo_latch();
             }
-            release_turn(cx.backend, turn, self.inputs.needs.keys().chain(&self.scopes.visited()));
+            release_latch(cx.backend, latch, self.inputs.needs.keys().chain(&self.scopes.visited()));
         }
     }
 
@@ -410,13 +411,13 @@ impl Job {
         match self.inputs.needs.len() {
             0 if self.follow_earlier_units(cx) => self.begin_evaluation(cx, Vec::new(), true),
             0 => Ok(self.abandon()),
-            _ if self.policy().renews_turns && self.units[0].contention.is_contested => {
-                Ok(self.take_turn(cx))
+            _ if self.policy().renews_latches && self.units[0].contention.is_contested => {
+                Ok(self.take_latch(cx))
             }
-            _ if self.may_take_turn()
+            _ if self.may_take_latch()
                 && self.inputs.needs.keys().any(|key| is_contended(cx.contended, cx.now, key)) =>
             {
-                Ok(self.take_turn(cx))
+                Ok(self.take_latch(cx))
             }
             // The commit or a validation exposes a stale read.
             _ if may_write => Ok(self.read(cx, Mode::Peek)),
@@ -443,14 +444,14 @@ impl Job {
         if !self.follow_earlier_units(cx) {
             return self.abandon();
         }
-        self.turn.id =
-            if let Mode::Turn { turn, .. } | Mode::Renewable { turn } = mode { Some(turn) } else { None };
+        self.latch.id =
+            if let Mode::Latch { latch, .. } | Mode::Renewable { latch } = mode { Some(latch) } else { None };
         let mut wants = Wants::from(&self.inputs.needs);
-        if self.turn.is_held() && self.policy().renews_turns {
+        if self.latch.is_held() && self.policy().renews_latches {
             wants.reserve_only(|key| {
                 !self.inputs.discovered.contains(key) || is_contended(cx.contended, cx.now, key)
             });
-        } else if self.turn.is_held() && self.turn.count <= NARROW_TURNS {
+        } else if self.latch.is_held() && self.latch.count <= NARROW_LATCHES {
             wants.reserve_only(|key| is_contended(cx.contended, cx.now, key));
         }
         if self.attempt.is_pinned {
@@ -461,7 +462,7 @@ impl Job {
 
     /// Whether the job's only unit may still start over in the queues of undeclared keys.
     fn may_requeue(&self) -> bool {
-        self.turn.count == 0
+        self.latch.count == 0
             && matches!(&self.units[..], [unit] if unit.contention.is_queued && unit.contention.hot_keys.is_empty())
     }
 
@@ -471,8 +472,8 @@ impl Job {
         Progress::Done
     }
 
-    /// Begins a new attempt, with a turn on its keys, unless the units are better off in another job.
-    fn take_turn(&mut self, cx: &mut Context<'_>) -> Progress {
+    /// Begins a new attempt, with a latch on its keys, unless the units are better off in another job.
+    fn take_latch(&mut self, cx: &mut Context<'_>) -> Progress {
         if self.is_grouped && !mutated!(cx.backend, GroupedCommitWaits) {
             return self.abandon();
         }
@@ -480,17 +481,17 @@ impl Job {
         if !self.scopes.is_empty() {
             return self.take_scopes(cx);
         }
-        if self.policy().renews_turns {
-            return self.take_renewable_turn(cx);
+        if self.policy().renews_latches {
+            return self.take_renewable_latch(cx);
         }
-        // Sharing a commit with the other writers is far cheaper than taking turns across partitions.
+        // Sharing a commit with the other writers is far cheaper than taking latches across partitions.
         let may_move = |unit: &Unit| {
             unit.contention.is_queued
                 && !unit.contention.is_contested
                 && matches!(unit.route, Route::Open { .. })
         };
         if self.units.iter().all(may_move) && self.inputs.spans_partitions(cx.backend) {
-            // Units that stay after all must take a turn at once if they have no time to lose another commit.
+            // Units that stay after all must take a latch at once if they have no time to lose another commit.
             let Unit { submitted, deadline, .. } = self.units[0];
             if cx.now > submitted + deadline.saturating_since(submitted) / SLOW_CONFLICT_SHARE
                 && self.inputs.needs.len() <= SUSPECTED_KEYS_MAX
@@ -507,14 +508,15 @@ impl Job {
             return Progress::Requeues(first_missed);
         }
         // Discovered keys often derive from the changed key, such as the next ID from a counter. The current holder of
-        // the counter's turn needs them then, and reserving them here would make that holder fail.
-        if self.turn.count < NARROW_TURNS && (1..=FORGOTTEN_KEYS_MAX).contains(&self.inputs.discovered.len())
+        // the counter's latch needs them then, and reserving them here would make that holder fail.
+        if self.latch.count < NARROW_LATCHES
+            && (1..=FORGOTTEN_KEYS_MAX).contains(&self.inputs.discovered.len())
         {
             self.inputs.forget_discovered(&self.units);
         }
-        mutate!(cx.backend, TurnNotTaken => return self.read(cx, Mode::Confirmed));
-        let mode = Mode::Turn { turn: cx.backend.rng.below(u64::MAX), lost: self.turn.count };
-        self.turn.count += 1;
+        mutate!(cx.backend, LatchNotTaken => return self.read(cx, Mode::Confirmed));
+        let mode = Mode::Latch { latch: cx.backend.rng.below(u64::MAX), lost: self.latch.count };
+        self.latch.count += 1;
         self.read(cx, mode)
     }
 
@@ -625,13 +627,13 @@ impl Job {
 
     /// Starts over after a key has changed between two reads.
     fn on_changed(&mut self, cx: &mut Context<'_>) -> JobResult {
-        if self.may_take_turn() {
-            Ok(self.take_turn(cx))
+        if self.may_take_latch() {
+            Ok(self.take_latch(cx))
         } else if self.units[0].is_pipeline() {
             // Independent reads need no common snapshot, so they must not delay writers to get one.
             Err(Failure::Unmergeable)
         } else {
-            // Run the read again through the gateway's queues, where it shares a turn with the other users of its keys.
+            // Run the read again through the gateway's queues, where it shares a latch with the other users of its keys.
             self.units[0].method = Method::QueuedJob;
             Ok(self.abandon())
         }

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! A failed commit has no effect, and its units run again. The job at the start of the pipeline returns to the front of
-//! its queues, and takes a turn.
+//! its queues, and takes a latch.
 //!
 //! | Rule | Reason |
 //! |---|---|
@@ -22,7 +22,7 @@
 //! | A leader whose store is full refuses a pipelined commit. The job waits, and commits again | Beyond the limit, a leader admits only what a trial on the applied state shows to be harmless |
 //! | A commit's writes are laid only over the version that it has read | A later read may include them already |
 //!
-//! No job builds on a commit whose job has a turn, has searched for deliveries, has unfinished units, patches a long
+//! No job builds on a commit whose job has a latch, has searched for deliveries, has unfinished units, patches a long
 //! string, or cuts or moves a collection's rows. The next job then waits for that commit's outcome. In all other cases,
 //! blocking pops that have found nothing leave the job at once, and are parked for the next one.
 

@@ -16,19 +16,19 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::message::data::{Item, Observed, Response, Wanted};
 use haystack_wire::message::fetch::{Hold, KeyRequest, Pinning, Selector};
+use haystack_wire::message::latch::HOLD_MAX_MS;
 use haystack_wire::message::patch::Parts;
 use haystack_wire::message::pipelining::placeholder;
 use haystack_wire::message::rows::{Excerpt, SELECTIONS_MAX, Selection};
-use haystack_wire::message::turn::HOLD_MAX_MS;
 use haystack_wire::slot::slot_of;
 use haystack_wire::unacked::unacked_tag;
 
 use super::backend::{Backend, Deadline, Failure, Outcome, Owner, Reader};
 use pages::Pages;
 
-/// How long leaders reserve keys for a job's first turn. The time for its requests is added.
+/// How long leaders reserve keys for a job's first latch. The time for its requests is added.
 const HOLD: Duration = Duration::from_millis(250);
-/// A turn takes a round trip per partition. With more partitions than this, it skips those without a contended key.
+/// A latch takes a round trip per partition. With more partitions than this, it skips those without a contended key.
 const RESERVED_PARTITIONS_MAX: usize = 3;
 /// The most bytes of selections in one request. The rows of any others are missed, and read later.
 const SELECTION_BYTES_MAX: usize = 512 << 10;
@@ -110,10 +110,10 @@ pub(super) enum Mode {
     /// Cheaper reads that may be stale.
     Peek,
     /// Linearizable reads that reserve the keys. They go to one partition at a time in slot order, like the locks of
-    /// transactions, so that waiting cannot deadlock. Each turn that the job has `lost` before doubles the reservation.
-    Turn { turn: u64, lost: u32 },
-    /// Like `Turn`, for a turn that its job renews. It can cover any number of keys.
-    Renewable { turn: u64 },
+    /// transactions, so that waiting cannot deadlock. Each latch that the job has `lost` before doubles the reservation.
+    Latch { latch: u64, lost: u32 },
+    /// Like `Latch`, for a latch that its job renews. It can cover any number of keys.
+    Renewable { latch: u64 },
 }
 
 /// The first slot of a key's partition, if the map is known.
@@ -132,13 +132,13 @@ fn selections_of(all: &[Selector], at: usize) -> &[Selector] {
     &all[start..end]
 }
 
-/// Ends a turn in the partitions of these keys. If a request is lost, the turn times out.
-pub(super) fn release_turn<'a>(backend: &mut Backend, turn: u64, keys: impl Iterator<Item = &'a Bytes>) {
+/// Ends a latch in the partitions of these keys. If a request is lost, the latch times out.
+pub(super) fn release_latch<'a>(backend: &mut Backend, latch: u64, keys: impl Iterator<Item = &'a Bytes>) {
     let partitions: BTreeMap<_, _> = keys.map(|key| (first_slot(backend, key), key)).collect();
     for key in partitions.into_values().cloned() {
         let _ = backend.client.submit(
             backend.now,
-            Request::Keys(KeyRequest::Release { turn, key }),
+            Request::Keys(KeyRequest::Release { latch, key }),
             backend.now + HOLD,
         );
     }
@@ -169,7 +169,7 @@ pub(super) struct Wants {
     keys: Vec<Wanted>,
     /// The rows to read, in the order of their keys.
     selections: Vec<Selector>,
-    /// For each key, whether a turn can do without reserving it. Empty if it reserves all.
+    /// For each key, whether a latch can do without reserving it. Empty if it reserves all.
     optional: Vec<bool>,
     /// The pinning of each key, which all its requests repeat. Empty if no key has one.
     pinnings: Vec<Option<Pinning>>,
@@ -242,7 +242,7 @@ impl Round {
             // Only a partition's first page, which is taken from the end, waits for the earlier writers of its keys.
             round.unsent.values_mut().for_each(|part| part.sort_by_key(|at| !optional[*at]));
         } else if !optional.is_empty() && round.unsent.len() > RESERVED_PARTITIONS_MAX {
-            // These reads come first, since one that waited for a lock during the turn could deadlock.
+            // These reads come first, since one that waited for a lock while holding the latch could deadlock.
             let free: Vec<_> =
                 round.unsent.extract_if(.., |_, part| part.iter().all(|at| optional[*at])).collect();
             for (_, part) in free {
@@ -282,7 +282,7 @@ impl Round {
         if self.pages.is_some() {
             return self.send_pages(backend);
         }
-        while (self.in_flight == 0 || !matches!(self.mode, Mode::Turn { .. }))
+        while (self.in_flight == 0 || !matches!(self.mode, Mode::Latch { .. }))
             && let Some((_, part)) = self.unsent.pop_first()
         {
             let selections = self.selections(&part);
@@ -309,13 +309,13 @@ impl Round {
         let request = match mode {
             Mode::Confirmed => Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections }),
             Mode::Peek => Request::Keys(KeyRequest::Fetch { is_peek: true, keys, selections }),
-            Mode::Turn { turn, lost } => {
+            Mode::Latch { latch, lost } => {
                 let requests = backend.client.answer_time().smoothed() * 2 * (self.unsent.len() as u32 + 1);
                 let hold_ms = ((HOLD + requests).as_millis() << lost.min(8)).min(HOLD_MAX_MS.into()) as u32;
-                Request::Keys(KeyRequest::Take { turn, hold: Hold::Millis(hold_ms), keys, selections })
+                Request::Keys(KeyRequest::Take { latch, hold: Hold::Millis(hold_ms), keys, selections })
             }
-            Mode::Renewable { turn } => {
-                Request::Keys(KeyRequest::Take { turn, hold: Hold::Renewable, keys, selections })
+            Mode::Renewable { latch } => {
+                Request::Keys(KeyRequest::Take { latch, hold: Hold::Renewable, keys, selections })
             }
         };
         backend.submit(Owner::Part(self.reader, self.parts.len()), request, self.deadline);
@@ -390,8 +390,8 @@ impl Round {
         Ok(())
     }
 
-    /// Reads the remaining keys without a renewable turn, which has been released.
-    pub(super) const fn forgo_turn(&mut self) {
+    /// Reads the remaining keys without a renewable latch, which has been released.
+    pub(super) const fn forgo_latch(&mut self) {
         if matches!(self.mode, Mode::Renewable { .. }) {
             self.mode = Mode::Confirmed;
         }

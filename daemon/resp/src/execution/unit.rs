@@ -154,7 +154,7 @@ pub(crate) enum Method {
     /// As one native transaction if it [can](Unit::is_direct), and otherwise in a job.
     Any,
     Job,
-    /// In a job that queues for its keys even if it only reads, and so shares their turns.
+    /// In a job that queues for its keys even if it only reads, and so shares their latches.
     QueuedJob,
 }
 

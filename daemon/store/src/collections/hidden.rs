@@ -10,7 +10,7 @@
 //! | An edit of a hidden row is refused as `Overloaded`, and so is a rename | The cut would remove the new row, or look under the old key |
 //! | The key cannot be locked | A participant or a slice must be able to apply any edit |
 //! | A backup waits, as for any large commit | It reads the stored rows |
-//! | Renewable turns on the key end | The command's own turn would last until its reply |
+//! | Renewable latches on the key end | The command's own latch would last until its reply |
 //!
 //! A cut keeps its lock instead if its own commit writes hidden rows, or has more than one further part for the key.
 //!

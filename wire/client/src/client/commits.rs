@@ -172,8 +172,8 @@ impl Client {
         let Some(coordinator) = op.coordinator() else { return };
         let id = self.transactions.end(key, coordinator);
         if coordinator.is_reading() {
-            // A query carries no options, so the leader has not ended the turn.
-            self.send_releases(now, coordinator.end_turn(self.map()));
+            // A query carries no options, so the leader has not ended the latch.
+            self.send_releases(now, coordinator.end_latch(self.map()));
         }
         match coordinator.end(may_be_appended, &mut outcome) {
             Some(Locks::Release(mut participants)) => self.release(now, &mut participants),

@@ -17,10 +17,10 @@ use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::large::Cut;
+use haystack_wire::message::latch::CommitOptions;
 use haystack_wire::message::pipelining::Predecessor;
 use haystack_wire::message::scope::ScopeRequest;
 use haystack_wire::message::tracking::TrackRequest;
-use haystack_wire::message::turn::CommitOptions;
 use thiserror::Error;
 
 #[cfg(doc)]
@@ -86,7 +86,7 @@ pub enum Request {
     Keys(KeyRequest),
     /// Uses a tracker. Answered by [`Answer::Response`].
     Track(Box<TrackRequest>),
-    /// Takes or checks a turn on scopes. Answered by [`Answer::Response`].
+    /// Takes or checks a latch on scopes. Answered by [`Answer::Response`].
     Scope(Box<ScopeRequest>),
     /// A step of a [`Backup`](super::Backup). Answered by [`Answer::Backup`].
     Backup(Box<BackupRequest>),
@@ -167,9 +167,9 @@ pub struct LargeCommit {
     pub absences: Absences,
     /// Whether the commit removes about as much as it adds, so that a full store may admit it.
     pub is_draining: bool,
-    /// A turn on scopes, and a check of it for each of its partitions. The commit is decided only if the turn has lasted
-    /// until all keys are locked. The verdict is also `Otherwise` if a key is busy or a partition has split.
-    pub turn: Option<(u64, Vec<ScopeRequest>)>,
+    /// A latch on scopes, and a check of it for each of its partitions. The commit is decided only if the latch has
+    /// lasted until all keys are locked. The verdict is also `Otherwise` if a key is busy or a partition has split.
+    pub latch: Option<(u64, Vec<ScopeRequest>)>,
 }
 
 /// Keys that were read as absent, each with the log position of that read.

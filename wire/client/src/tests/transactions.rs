@@ -18,7 +18,7 @@ use haystack_wire::message::data::{
 };
 use haystack_wire::message::fetch::{Hold, KeyRequest};
 use haystack_wire::message::large::{LARGE_SEQ, LargeCall, LargeReply, Share};
-use haystack_wire::message::turn::Envelope;
+use haystack_wire::message::latch::Envelope;
 use haystack_wire::slot::slot_of;
 
 use super::fake::{Act, ClientSim, key_of, lossy, ms, value};
@@ -72,10 +72,10 @@ fn merged(request: Request) -> Request {
     changed(request, |commit| commit.options.is_merged = true)
 }
 
-const TURN: u64 = 7;
+const LATCH: u64 = 7;
 
-fn in_turn(request: Request) -> Request {
-    changed(request, |commit| commit.options.turn = Some(TURN))
+fn latched(request: Request) -> Request {
+    changed(request, |commit| commit.options.latch = Some(LATCH))
 }
 
 fn verdict(outcome: Result<Answer, Error>) -> Verdict {
@@ -141,10 +141,10 @@ impl ClientSim {
         self.daemons[0].seen.iter().filter_map(|request| Some((kind(request)?, request.group.0))).collect()
     }
 
-    /// The groups that received a `Release` of [`TURN`].
+    /// The groups that received a `Release` of [`LATCH`].
     fn released(&self) -> Vec<u32> {
         let is_release =
-            |bytes| matches!(decode_whole(bytes, "turn"), Ok(KeyRequest::Release { turn: TURN, .. }));
+            |bytes| matches!(decode_whole(bytes, "latch"), Ok(KeyRequest::Release { latch: LATCH, .. }));
         let seen = self.daemons[0].seen.iter();
         seen.filter_map(|request| match &request.body {
             RequestBody::Command(bytes) if is_release(bytes) => Some(request.group.0),
@@ -337,7 +337,7 @@ fn a_queued_take_is_resent_at_once_and_does_not_change_the_response_time() {
     sim.daemons[0].default_act = Act::Keep;
     let keys = vec![Wanted { key: key(0), needs_value: true }];
     let op = sim.begin(
-        Request::Keys(KeyRequest::Take { turn: 1, hold: Hold::Millis(250), keys, selections: Vec::new() }),
+        Request::Keys(KeyRequest::Take { latch: 1, hold: Hold::Millis(250), keys, selections: Vec::new() }),
         5000,
     );
     for attempts in 2..10 {
@@ -595,10 +595,10 @@ fn a_long_poll_waits_without_retries_and_follows_a_new_leader_at_once() {
 }
 
 #[test]
-fn a_transaction_that_starts_over_releases_its_turns() {
+fn a_transaction_that_starts_over_releases_its_latches() {
     let mut sim = ClientSim::ready(4);
     sim.on_group("prepare", 1, Act::Refuse(Refusal::Overloaded));
-    let op = sim.begin(in_turn(increment(&[0, 2, 6, 7])), 5000);
+    let op = sim.begin(latched(increment(&[0, 2, 6, 7])), 5000);
     sim.run(100);
     assert_eq!(sim.released(), [1, 2, 4]);
     assert!(!has_envelope(sim.daemons[0].seen.last().unwrap()));
@@ -608,10 +608,10 @@ fn a_transaction_that_starts_over_releases_its_turns() {
 }
 
 #[test]
-fn a_commit_releases_its_turn_in_the_primary_before_it_waits_for_a_participant() {
+fn a_commit_releases_its_latch_in_the_primary_before_it_waits_for_a_participant() {
     let mut sim = ClientSim::ready(2);
     sim.on_group("prepare", 1, Act::Refuse(Refusal::Overloaded));
-    let op = sim.begin(in_turn(increment(&[0, 7])), 5000);
+    let op = sim.begin(latched(increment(&[0, 7])), 5000);
     sim.run(20);
     assert_eq!(sim.released(), [1, 2]);
     sim.heal();
@@ -619,9 +619,9 @@ fn a_commit_releases_its_turn_in_the_primary_before_it_waits_for_a_participant()
 }
 
 #[test]
-fn a_read_only_commit_in_one_partition_releases_its_turn() {
+fn a_read_only_commit_in_one_partition_releases_its_latch() {
     let mut sim = ClientSim::ready(2);
-    sim.request(in_turn(on_each(&[0, 1], &Action::Get)), 1000).unwrap();
+    sim.request(latched(on_each(&[0, 1], &Action::Get)), 1000).unwrap();
     sim.run(10);
     assert_eq!((sim.released(), sim.client.closing()), (vec![1], 0));
 }

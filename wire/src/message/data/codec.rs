@@ -36,7 +36,7 @@ const STAMPED: u8 = 6;
 pub enum Kind {
     /// A [`Command`](crate::message::client::Command) of the first release, or nothing valid.
     Command,
-    /// A [`Call`], possibly in an [`Envelope`](crate::message::turn::Envelope).
+    /// A [`Call`], possibly in an [`Envelope`](crate::message::latch::Envelope).
     Call,
     /// A [`Query`], a [`KeyRequest`](crate::message::fetch::KeyRequest), a
     /// [`TrackRequest`](crate::message::tracking::TrackRequest), a

@@ -15,7 +15,7 @@ const KEYS: Many<Plain> = Many::of(KEYS_MAX, 1, Plain);
 const SELECTIONS: Many<Plain> = Many::of(SELECTIONS_MAX, 3, Plain);
 /// The milliseconds of [`Hold::Renewable`].
 const HOLD_RENEWABLE: u32 = u32::MAX - 1;
-/// [`KeyRequest::Progress`] is a `Release` of this turn.
+/// [`KeyRequest::Progress`] is a `Release` of this latch.
 const PROGRESS_INQUIRY: [u8; 8] = u64::MAX.to_be_bytes();
 /// A pin is an empty range beyond all rows. `Keep` skips this many from the front, and `AsOf(i)` `i` fewer from the back.
 const PIN_SKIP: u64 = VARINT_MAX;
@@ -131,9 +131,9 @@ impl KeyRequest {
 
 tagged!(KeyRequest {
     37 => Fetch { is_peek: Flag, keys: KEYS, selections: SELECTIONS },
-    38 => Take { turn: Fixed, hold: Millis, keys: KEYS, selections: SELECTIONS },
+    38 => Take { latch: Fixed, hold: Millis, keys: KEYS, selections: SELECTIONS },
     39 if Inquiry::matches => Progress(key: Inquiry),
-    39 => Release { turn: Fixed, key: KEY },
+    39 => Release { latch: Fixed, key: KEY },
 });
 
 #[cfg(test)]
@@ -146,7 +146,7 @@ mod tests {
         let fetch =
             |selector| KeyRequest::Fetch { is_peek: false, keys: Vec::new(), selections: vec![selector] };
         let renewal =
-            KeyRequest::Take { turn: 1, hold: Hold::Renewable, keys: Vec::new(), selections: Vec::new() };
+            KeyRequest::Take { latch: 1, hold: Hold::Renewable, keys: Vec::new(), selections: Vec::new() };
         for (request, golden) in [
             (KeyRequest::Progress("k".into()), "27 ffffffffffffffff 01 6b"),
             (renewal, "26 0000000000000001 c0000000fffffffe 00 00"),

@@ -12,6 +12,7 @@ mod directory;
 mod forward;
 mod inspection;
 mod large;
+mod latch;
 mod maintenance;
 mod membership;
 mod plan;
@@ -21,7 +22,6 @@ mod shared;
 mod sites;
 mod splitting;
 mod storage;
-mod turn;
 
 use core::net::SocketAddr;
 

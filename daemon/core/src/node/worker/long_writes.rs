@@ -12,7 +12,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, LogIndex};
 use haystack_wire::message::client::{Refusal, RequestBody};
-use haystack_wire::message::turn::Envelope;
+use haystack_wire::message::latch::Envelope;
 
 use super::Worker;
 use super::throttle::{PERIOD, WAIT_MAX, Waiting, has_room};
@@ -112,10 +112,10 @@ impl Worker {
     /// Submits or queues a permitted long write for a group that this node leads.
     #[inline(never)]
     pub(super) fn handle_long_write(&mut self, now: Instant, write: Waiting) -> Handled {
-        // A turn would expire in the queue, and the writers of its keys wait for this commit.
-        let has_turn = matches!(&write.request.body, RequestBody::Command(command)
-            if Envelope::open(command).is_some_and(|envelope| envelope.options.turn.is_some()));
-        if self.may_append_long(now) && self.long_writes.waiting.is_empty() || has_turn {
+        // A latch would expire in the queue, and the writers of its keys wait for this commit.
+        let has_latch = matches!(&write.request.body, RequestBody::Command(command)
+            if Envelope::open(command).is_some_and(|envelope| envelope.options.latch.is_some()));
+        if self.may_append_long(now) && self.long_writes.waiting.is_empty() || has_latch {
             return self.append_long(now, write);
         }
         // A client resends a write that waits for long. Appending both copies would lengthen the wait further.

@@ -6,12 +6,12 @@
 //!
 //! 1. It reads in pages, which must all find the same version of a collection. A job that only reads validates its keys
 //!    afterwards, so its reply is from one instant.
-//! 2. After a conflict it takes a renewable turn, which each further page extends to its keys. It gives the turn up if it
-//!    must wait for memory or a read stalls, since that could be a deadlock. A job that only reads pins its collections
-//!    (`job/pins.rs`), and then lets the writers go on.
+//! 2. After a conflict it takes a renewable latch, which each further page extends to its keys. It gives the latch up if
+//!    it must wait for memory or a read stalls, since that could be a deadlock. A job that only reads pins its
+//!    collections (`job/pins.rs`), and then lets the writers go on.
 //! 3. It searches for unacknowledged deliveries from the queues that it changes (`job/unacked.rs`), and sends a large
-//!    commit. Without a turn, a result of up to 16,000 keys and 2 MiB is an ordinary commit. A unit that only overwrites
-//!    strings skips the read.
+//!    commit. Without a latch, a result of up to 16,000 keys and 2 MiB is an ordinary commit. A unit that only
+//!    overwrites strings skips the read.
 //!
 //! The timeout applies to each request, and is at least 2.7 s. One step of the thread counts as 500 ms at most, so that a
 //! long evaluation does not use up the timeouts of the lane's other requests. A unit ends after 10 minutes unless it is
@@ -217,7 +217,7 @@ impl Executor {
                     if !job.phase.is_reading() || job.footprint(answer_bytes / 2) <= reservation.bytes() =>
                 {
                     // The unit that will free memory may be waiting for this job's keys.
-                    job.yield_turn(&mut cx);
+                    job.yield_latch(&mut cx);
                     self.bulk.retry_at.get_or_insert(cx.now + RETRY_PERIOD);
                     self.bulk.paused.entry(id).or_default();
                     return;

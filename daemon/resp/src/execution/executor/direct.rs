@@ -11,7 +11,7 @@ use haystack_instrument::mutated;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::client::Write;
 use haystack_wire::message::data::{Action, Item, OpResult, Transaction, Verdict};
-use haystack_wire::message::turn::CommitOptions;
+use haystack_wire::message::latch::CommitOptions;
 
 use super::Executor;
 use super::blind_writes::sole_request;

@@ -137,8 +137,8 @@ impl Executor {
         let is_cancelled = job.phase.may_abandon()
             && job.units.iter().any(|unit| self.states.cancelled.contains(&unit.owner));
         let has_outgrown_lane = job.has_outgrown_lane(cx.now);
-        // Other gateways wait for a job that has a turn, so its scripts run first.
-        let is_urgent = job.turn.is_held();
+        // Other gateways wait for a job that has a latch, so its scripts run first.
+        let is_urgent = job.latch.is_held();
         self.jobs.bytes = job.bytes() + self.jobs.bytes - before;
         match progress {
             Ok(Progress::Done) => self.end_job(backend, id, None),
@@ -199,11 +199,11 @@ impl Executor {
         std::mem::take(&mut self.jobs.unfollowed).into_iter().for_each(|id| self.update_places(backend, id));
     }
 
-    /// Tends the jobs' turns, and ends the waits that have no timeout of their own.
+    /// Tends the jobs' latches, and ends the waits that have no timeout of their own.
     pub(super) fn sweep_jobs(&mut self, backend: &mut Backend) {
         for id in self.jobs.running.keys().copied().collect::<Vec<_>>() {
             let Some((job, mut cx)) = self.jobs.enter(backend, id) else { continue };
-            job.tend_turn(&mut cx);
+            job.tend_latch(&mut cx);
             if job.is_overdue(cx.now) {
                 let failure = Failure::timeout("it waited too long for scripts or earlier writes to finish");
                 self.end_job(backend, id, Some(failure));

@@ -6,10 +6,10 @@
 //! Optimistic writes, and writes across partitions that are not [grouped](super::grouped_transactions), queue here. The waiting
 //! units then share one job, so a hot key has one contender per gateway.
 //! Reads across partitions join the queues once a validation of their keys has failed, because
-//! a turn for each reader would starve the writers.
+//! a latch for each reader would starve the writers.
 //!
-//! Different gateways contend only with units that are not forwarded. A job whose validation fails takes a turn on its
-//! keys, and evaluates again. For the next second, jobs on the changed keys start with a turn.
+//! Different gateways contend only with units that are not forwarded. A job whose validation fails takes a latch on its
+//! keys, and evaluates again. For the next second, jobs on the changed keys start with a latch.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

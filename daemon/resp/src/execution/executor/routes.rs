@@ -9,7 +9,7 @@
 //! | Within one partition | That partition |
 //! | Across partitions, without other writers | None, since some reads are remote wherever it runs |
 //! | On a key for which units across partitions have queued in the last second | The highest partition of those units if they agree on it, and otherwise the last partition. It must have just answered |
-//! | A script whose declared keys are scattered over partitions | The last partition, since its undeclared keys may lie anywhere, and a turn on so many partitions would be slow |
+//! | A script whose declared keys are scattered over partitions | The last partition, since its undeclared keys may lie anywhere, and a latch on so many partitions would be slow |
 //! | Expected to publish or notify | As if its mailbox (`daemon/commands/src/pubsub.rs`) were one of its keys |
 //! | A single `PUBLISH` | None, since it needs no read |
 //! | With `SCRIPT LOAD`, or after an uncertain write of its connection | None, since it depends on its gateway's state |
@@ -38,7 +38,7 @@ const ROUTE_TIME: Duration = Duration::from_secs(1);
 /// How long a unit is expected to behave like a similar one that was declined.
 const HABIT_TIME: Duration = Duration::from_secs(10);
 /// A script whose declared keys change partition this often is expected to use undeclared keys in any partition. One
-/// more partition adds little to its commit, while a declined attempt would cost it a turn in each of the others.
+/// more partition adds little to its commit, while a declined attempt would cost it a latch in each of the others.
 const SCATTERED_SWITCHES: usize = 4;
 
 /// What similar units have in common.
@@ -146,7 +146,7 @@ impl Routes {
             {
                 // Some reads are remote wherever the unit runs, so it moves only to share a commit. A scattered
                 // script moves at once: a gateway that keeps winning never notices the other writers, which would each need a
-                // turn in all its partitions.
+                // latch in all its partitions.
                 return None;
             } else {
                 // Units with different primary partitions can share a commit only in a partition beyond them all.

@@ -116,7 +116,7 @@ impl Executor {
             return Next::Probe(Probed::Keys, [silent(unit), vec![key.clone()]].concat());
         }
         if !spans && unit.is_direct() && unit.shared_mailbox().is_none() {
-            // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
+            // The partition's leader orders this write fairly with the latches of jobs, so it need not queue here.
             return Next::Start;
         }
         if let Some(write) = self.blind_write_for(backend, unit) {

@@ -2,9 +2,9 @@
 //!
 //! The leaders are asked while a unit is still waiting, so that a unit whose partition is down fails without delay.
 //!
-//! When a unit has used a quarter of its timeout, the gateway asks the leaders of its partitions whether a renewable turn
-//! or a large commit is making progress. If all of them answer and one reports progress, a unit that times out without
-//! effect starts again, for up to 150 s in all.
+//! When a unit has used a quarter of its timeout, the gateway asks the leaders of its partitions whether a renewable
+//! latch or a large commit is making progress. If all of them answer and one reports progress, a unit that times out
+//! without effect starts again, for up to 150 s in all.
 
 use std::time::Duration;
 

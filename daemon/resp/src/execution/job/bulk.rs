@@ -1,4 +1,4 @@
-//! What a job does differently in the bulk lane: its turn and its commit (docs/internals/redis.md#the-bulk-lane).
+//! What a job does differently in the bulk lane: its latch and its commit (docs/internals/redis.md#the-bulk-lane).
 
 use haystack_client_core::data::{Answer, LargeCommit, Request};
 use haystack_commands::limits::{Limits, Policy};
@@ -58,26 +58,26 @@ impl Job {
             self.units[0].bulk().is_some_and(|it| it.exceeded == Some(Limit::ScriptTime));
     }
 
-    /// Reads again, with a turn on all known keys. An earlier turn is kept, so that no writer gets in between.
-    pub(super) fn take_renewable_turn(&mut self, cx: &mut Context<'_>) -> Progress {
-        let turn = self.turn.id.unwrap_or_else(|| cx.backend.rng.below(u64::MAX));
+    /// Reads again, with a latch on all known keys. An earlier latch is kept, so that no writer gets in between.
+    pub(super) fn take_renewable_latch(&mut self, cx: &mut Context<'_>) -> Progress {
+        let latch = self.latch.id.unwrap_or_else(|| cx.backend.rng.below(u64::MAX));
         self.evaluation = Evaluation::default();
-        // If pins do not suffice, the next turn lasts until the job ends.
-        self.attempt.is_pinned = self.turn.count == 0 && !self.units.iter().any(Unit::writes);
-        self.turn.count += 1;
-        self.read(cx, Mode::Renewable { turn })
+        // If pins do not suffice, the next latch lasts until the job ends.
+        self.attempt.is_pinned = self.latch.count == 0 && !self.units.iter().any(Unit::writes);
+        self.latch.count += 1;
+        self.read(cx, Mode::Renewable { latch })
     }
 
     pub(super) fn note_bulk_answer(&mut self, cx: &Context<'_>, part: usize, outcome: &Outcome) {
-        self.turn.silent_since = None;
+        self.latch.silent_since = None;
         if let Ok(Answer::Response(Response::Fetched { excerpts, .. })) = outcome {
             let rows = |found: &Found| if let Found::Rows { rows, .. } = found { rows.len() } else { 1 };
             self.attempt.read_rows += excerpts.iter().flat_map(|it| &it.found).map(rows).sum::<usize>();
         }
         if let (Phase::Reading(round, Purpose::Start), Ok(_)) = (&self.phase, outcome)
-            && let Some(key) = round.key_of(part).filter(|_| self.turn.is_held())
+            && let Some(key) = round.key_of(part).filter(|_| self.latch.is_held())
         {
-            self.turn.granted.entry(cx.backend.partition(key)).or_insert_with(|| key.clone());
+            self.latch.granted.entry(cx.backend.partition(key)).or_insert_with(|| key.clone());
         }
     }
 
@@ -94,9 +94,9 @@ impl Job {
         self.repeat_pass(cx)
     }
 
-    /// A renewable turn may share keys with another. Only large commits ignore turns, so that one of the two succeeds.
+    /// A renewable latch may share keys with another. Only large commits ignore latches, so that one of the two succeeds.
     pub(super) fn needs_large_commit(&self, transaction: &Transaction) -> bool {
-        self.turn.is_held()
+        self.latch.is_held()
             || !self.scopes.is_empty()
             || self.evaluation.buffer.needs_large_commit()
             || !fits_bulk_entry(transaction, &self.inputs.limits)
@@ -113,12 +113,12 @@ impl Job {
         });
         let cuts = self.evaluation.buffer.cuts();
         let is_draining = !cuts.is_empty() || transaction.then.iter().any(|op| self.inputs.is_drained_by(op));
-        let turn = match self.turn.id {
+        let latch = match self.latch.id {
             _ if self.scopes.is_empty() => None,
-            Some(turn) => Some((turn, self.scopes.checks(turn))),
-            None => return self.take_turn(cx),
+            Some(latch) => Some((latch, self.scopes.checks(latch))),
+            None => return self.take_latch(cx),
         };
-        let commit = LargeCommit { transaction, cuts, absences: self.absences(), is_draining, turn };
+        let commit = LargeCommit { transaction, cuts, absences: self.absences(), is_draining, latch };
         let request = Request::Large(Box::new(commit));
         cx.backend.submit(Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
         self.phase = Phase::Committing;

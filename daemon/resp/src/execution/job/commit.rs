@@ -14,7 +14,7 @@
 //! - An unapplied entry of another write or transaction may set a key.
 //!
 //! The guard is not logged, yet it holds through a change of leader, because an entry is decided only together with those
-//! before it. After a refusal, the job takes a turn and reads again, and that read decides whether `EXEC` aborts.
+//! before it. After a refusal, the job takes a latch and reads again, and that read decides whether `EXEC` aborts.
 //! Replicas remember removals in hash buckets (`daemon/store/src/removals.rs`), so an untouched key can appear changed
 //! after a collision, or after the leader has loaded a snapshot or checkpoint.
 
@@ -26,7 +26,7 @@ use haystack_commands::pubsub::{add_post, database_of_mailbox};
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::message::client::Decline;
 use haystack_wire::message::data::{Op, Transaction, Verdict};
-use haystack_wire::message::turn::CommitOptions;
+use haystack_wire::message::latch::CommitOptions;
 
 use super::bulk::fits_entry;
 use super::receipts::receipts;
@@ -135,7 +135,7 @@ impl Job {
             return Err(Failure::too_large(&self.inputs.limits));
         }
         let conditions = self.conditions(&then);
-        mutate!(cx.backend, TurnReplacesValidation => let conditions = self.omit_during_turn(conditions));
+        mutate!(cx.backend, LatchReplacesValidation => let conditions = self.omit_under_latch(conditions));
         mutate!(cx.backend, DiscoveredKeyUnchecked => let conditions = self.omit_discovered(conditions));
         mutate!(cx.backend, PipeliningIgnoresVersion => let conditions = Self::omit_pipelined(conditions));
         let transaction = Transaction { conditions, then, otherwise: Vec::new() };
@@ -203,7 +203,7 @@ impl Job {
             return self.await_predecessors(cx);
         };
         let options = CommitOptions {
-            turn: self.turn.id,
+            latch: self.latch.id,
             is_merged: self.evaluation.writers.len() > 1,
             // A full store refuses a merged commit that grows. Its commands then run alone, and only consumers succeed.
             is_draining: self.evaluation.writers.len() == 1
@@ -218,7 +218,7 @@ impl Job {
             return Ok(self.abandon());
         };
         let absences = if mutated!(cx.backend, WatchUnguarded) { Absences::new() } else { self.absences() };
-        // An optimistic commit does not wait for other partitions' keys, and the job takes a turn instead.
+        // An optimistic commit does not wait for other partitions' keys, and the job takes a latch instead.
         let is_optimistic = cx.backend.forwards() && absences.is_empty() || !receipts.is_empty();
         let is_overwrite = self.fallbacks.found_store_full && self.inputs.only_overwrites(&transaction.then);
         let commit = Commit { transaction, options, absences, receipts, after, is_optimistic, is_overwrite };
@@ -252,7 +252,7 @@ impl Job {
             outcome
         {
             self.conflicts += 1;
-            return Ok(self.take_turn(cx));
+            return Ok(self.take_latch(cx));
         }
         match outcome? {
             Answer::Executed { verdict: Verdict::Failed(_), .. } => {
@@ -263,8 +263,8 @@ impl Job {
                 Ok(self.on_fenced(&fenced))
             }
             Answer::Executed { at, verdict } => {
-                // The commit has ended the turn in every partition, unless it was a large one.
-                self.turn.id = self.turn.id.filter(|_| self.policy().renews_turns);
+                // The commit has ended the latch in every partition, unless it was a large one.
+                self.latch.id = self.latch.id.filter(|_| self.policy().renews_latches);
                 if matches!(verdict, Verdict::Then(_)) {
                     self.position_reports(at.index);
                     // A commit without writes runs as a read, whose position is that of another client's next write.
@@ -272,7 +272,7 @@ impl Job {
                     return Ok(Progress::Done);
                 }
                 self.conflicts += 1;
-                Ok(self.take_turn(cx))
+                Ok(self.take_latch(cx))
             }
             _ => Err(Failure::Uncertain(None)),
         }
@@ -281,10 +281,10 @@ impl Job {
     pub(super) fn on_validated(&mut self, cx: &mut Context<'_>, round: &Round) -> JobResult {
         if !Self::note_changes(cx, self.unisolated(), round) {
             self.check_scopes(cx)
-        } else if (self.policy().commits_in_parts || self.turn.is_held() && self.absences().is_empty())
+        } else if (self.policy().commits_in_parts || self.latch.is_held() && self.absences().is_empty())
             && self.unisolated().map(|(_, seen)| seen.version()).eq(round.seen.iter().map(Seen::version))
         {
-            // An absent key appears changed if it shares a bucket with a deleted one, even during a turn. A commit tests
+            // An absent key appears changed if it shares a bucket with a deleted one, even under a latch. A commit tests
             // it under a lock, but cannot tell whether a watched key was set and deleted again.
             let test = Transaction { conditions: self.conditions(&[]), ..Transaction::default() };
             if self.policy().commits_in_parts {

@@ -58,11 +58,12 @@ enum Dependence {
 }
 
 impl Job {
-    /// Whether the job reads the commit pipeline's writes. A turn waits for those instead, and a listing would not show them.
+    /// Whether the job reads the commit pipeline's writes. A latch waits for those instead, and a listing would not show
+    /// them.
     pub(super) fn may_follow(&self, cx: &Context<'_>) -> bool {
         !cx.pipeline.is_empty()
             && self.units[0].contention.is_queued
-            && !self.turn.is_held()
+            && !self.latch.is_held()
             && self.inputs.listings.is_empty()
             && self.units.iter().any(Unit::writes)
     }
@@ -176,7 +177,7 @@ impl Job {
         if let Some(op) = op
             && is_last
             && self.units[0].contention.is_queued
-            && !self.turn.is_held()
+            && !self.latch.is_held()
             && !self.fallbacks.searches_unacked
             && self.evaluation.buffer.can_be_laid_over()
         {

@@ -104,7 +104,7 @@ impl Inputs {
         if self.listings.is_empty() {
             return;
         }
-        // A new listing could add keys that the turn does not cover, again and again. It is needed only if a declared
+        // A new listing could add keys that the latch does not cover, again and again. It is needed only if a declared
         // key has changed, since a client can use such a key to order its scripts.
         for step in units.iter().flat_map(|unit| &unit.steps) {
             step.for_each_key(|key, _| {

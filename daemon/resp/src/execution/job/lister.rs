@@ -1,8 +1,8 @@
 //! Reads the listings that a job's pass has missed, one request at a time.
 //!
-//! A turn on [scopes](super::scopes) keeps the listings valid. Below the feature level of scopes, nothing does. After a
-//! conflict the job then keeps its listings, since new ones could bring keys that its turn does not cover, and conflict
-//! again. It repeats them only if a declared key has changed.
+//! A latch on [scopes](super::scopes) keeps the listings valid. Below the feature level of scopes, nothing does. After
+//! a conflict the job then keeps its listings, since new ones could bring keys that its latch does not cover, and
+//! conflict again. It repeats them only if a declared key has changed.
 
 use std::collections::BTreeSet;
 

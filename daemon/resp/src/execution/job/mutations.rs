@@ -26,8 +26,8 @@ pub(super) fn omit_pending(mut ops: Vec<Op>, omits_added: bool) -> Vec<Op> {
 }
 
 impl Job {
-    pub(super) fn omit_during_turn(&self, conditions: Vec<Condition>) -> Vec<Condition> {
-        if self.turn.is_held() { Vec::new() } else { conditions }
+    pub(super) fn omit_under_latch(&self, conditions: Vec<Condition>) -> Vec<Condition> {
+        if self.latch.is_held() { Vec::new() } else { conditions }
     }
 
     pub(super) fn omit_discovered(&self, conditions: Vec<Condition>) -> Vec<Condition> {

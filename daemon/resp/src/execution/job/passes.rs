@@ -1,9 +1,9 @@
 //! Evaluates a job in passes: runs its scripts, and reads what each pass has missed.
 //!
-//! A script that misses a contended key starts over in that key's queue, and then shares jobs and turns as if it had
+//! A script that misses a contended key starts over in that key's queue, and then shares jobs and latches as if it had
 //! declared the key. After a conflict, a script without declared keys does the same for the keys that it missed first.
 //!
-//! A job's first two turns omit its other discovered keys. Those often derive from the contended key, as the key of a
+//! A job's first two latches omit its other discovered keys. Those often derive from the contended key, as the key of a
 //! queue's next task does from a counter. A waiter that reserved them would block the holder of the counter.
 
 use std::collections::BTreeSet;
@@ -29,7 +29,7 @@ use crate::execution::unit::Unit;
 /// A job commits its finished commands once interpreters have interrupted a pass this often. They do so after 5 ms of
 /// processor time, so unlike a limit on the elapsed time, this does not shrink the jobs of an overloaded host.
 const INTERRUPTIONS_MAX: u32 = 8;
-/// It also does so after this time, so that it does not outlast its turn.
+/// It also does so after this time, so that it does not outlast its latch.
 const EVALUATION_TIME_MAX: Duration = Duration::from_millis(150);
 /// A grouped job gives up after this many passes, since one of its units is then delaying the others.
 const GROUPED_PASSES_MAX: u32 = 2;
@@ -185,7 +185,7 @@ impl Job {
         } else if self.units.iter().any(|unit| !unit.uncertain_keys.is_empty()) {
             Err(Failure::Unsettled)
         } else if self.lacks_scopes(cx, &listings)? {
-            Ok(self.take_turn(cx))
+            Ok(self.take_latch(cx))
         } else {
             self.attempt.is_atomic &= self.inputs.needs.is_empty();
             let earlier = self.inputs.listings.clone();
@@ -248,9 +248,9 @@ impl Job {
     fn read_missed(&mut self, cx: &mut Context<'_>) -> JobResult {
         self.postpone_misses(cx.backend);
         if self.evaluation.buffer.misses.needs.keys().any(|key| self.would_stall(cx, key))
-            && !mutated!(cx.backend, TurnKeptWhileStalled)
+            && !mutated!(cx.backend, LatchKeptWhileStalled)
         {
-            self.yield_turn(cx);
+            self.yield_latch(cx);
         }
         let may_requeue = self.may_requeue();
         let missed = &mut self.evaluation.buffer.misses.needs;

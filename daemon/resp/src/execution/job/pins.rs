@@ -1,10 +1,10 @@
-//! Lets a long read give up its turn at once, and read pinned versions of its collections
+//! Lets a long read give up its latch at once, and read pinned versions of its collections
 //! (daemon/store/src/pins.rs).
 //!
-//! A long read of a collection that keeps changing would conflict forever, and a turn for all its pages would stop the
-//! writers. So after its first conflict, a job that only reads holds its turn for one round of reads. In that round it
+//! A long read of a collection that keeps changing would conflict forever, and a latch for all its pages would stop the
+//! writers. So after its first conflict, a job that only reads holds its latch for one round of reads. In that round it
 //! asks the leaders to pin the versions that it finds, and it reads the further pages as of those versions. Every page
-//! states its version, so a lost pin is an ordinary conflict, after which the job keeps its turn until it ends.
+//! states its version, so a lost pin is an ordinary conflict, after which the job keeps its latch until it ends.
 
 use super::{Context, Job, JobResult, Purpose};
 use crate::execution::snapshot::{Mode, Round, Seen, Wants};
@@ -29,7 +29,7 @@ impl Job {
         if check.seen.iter().zip(&seen).all(|(new, old)| new.is_unchanged_since(old)) {
             self.evaluate_pinned(cx, seen)
         } else {
-            // The job keeps its turn, and validates its reads at the end like any other.
+            // The job keeps its latch, and validates its reads at the end like any other.
             self.attempt.is_pinned = false;
             self.begin_evaluation(cx, seen, false)
         }

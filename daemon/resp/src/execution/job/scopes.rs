@@ -3,22 +3,23 @@
 //! The set of keys has no version that a commit could test. A job that lists therefore moves to the bulk lane, and keeps
 //! other writers out of its *scopes*: a database and the literal prefix of each pattern.
 //!
-//! 1. The job takes a turn on its scopes and known keys, one partition after another in slot order. Each leader grants it
-//!    once the earlier writes are applied and the scopes have no locks (daemon/core/src/group/turns/scopes.rs).
-//! 2. The job lists, reads and evaluates. If it needs another scope, or a busy key outside its turn, it starts again.
+//! 1. The job takes a latch on its scopes and known keys, one partition after another in slot order. Each leader grants
+//!    it once the earlier writes are applied and the scopes have no locks (daemon/core/src/group/latches/scopes.rs).
+//! 2. The job lists, reads and evaluates. If it needs another scope, or a busy key outside its latch, it starts again.
 //! 3. It stages a large commit, which tests and locks its keys. An ordinary commit would not do, since its primary
 //!    partition takes no locks. A job without writes reads its keys again instead.
-//! 4. Each leader confirms with a majority that the turn has lasted since its grant. A timeout, a new leader or a new view
-//!    ends a turn.
+//! 4. Each leader confirms with a majority that the latch has lasted since its grant. A timeout, a new leader or a new
+//!    view ends a latch.
 //! 5. If all confirm, the commit is decided. Otherwise the job starts again.
 //!
 //! The instant lies between steps 3 and 4. Listing twice would be no substitute, since a key that moves between partitions
 //! can evade both rounds.
 //!
-//! Keys still expire and are evicted during a turn. One that the job has seen counts as present, so the keys in its scopes
+//! Keys still expire and are evicted under a latch. One that the job has seen counts as present, so the keys in its scopes
 //! that it only reads or deletes need no test, and their expiry cannot starve it.
 //!
-//! A job whose complete turns keep failing widens its scopes, in the end to all databases. Nothing then lies outside its turn.
+//! A job whose complete latches keep failing widens its scopes, in the end to all databases. Nothing then lies outside its
+//! latch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,19 +51,19 @@ use crate::execution::bulk_wait::BulkWait;
 use crate::execution::snapshot::Mode;
 use crate::execution::task::{Call, Io, Task};
 
-/// After this many turns, a job merges its scopes in each database into their common prefix.
-const EXACT_TURNS: u32 = 2;
-/// After this many turns, it takes all databases.
-const MERGED_TURNS: u32 = 4;
-/// The most bytes of keys in one request for a turn. Further keys are reserved without waiting, when they are read.
+/// After this many latches, a job merges its scopes in each database into their common prefix.
+const EXACT_LATCHES: u32 = 2;
+/// After this many latches, it takes all databases.
+const MERGED_LATCHES: u32 = 4;
+/// The most bytes of keys in one request for a latch. Further keys are reserved without waiting, when they are read.
 const KEY_BYTES_MAX: usize = 256 << 10;
 /// The most requests that a job sends to all partitions at a time.
 const IN_FLIGHT_MAX: usize = 64;
 
-/// Ends with whether the turn is intact.
+/// Ends with whether the latch is intact.
 pub(in crate::execution) type ScopeTask = Task<Result<bool, Failure>>;
 
-/// A partition in which a job has asked for its turn.
+/// A partition in which a job has asked for its latch.
 #[derive(Clone, Copy, Debug)]
 struct Visit {
     slots: SlotRange,
@@ -75,10 +76,10 @@ struct Visit {
 pub(super) struct Scopes {
     /// None contains another. Empty unless the job lists keys.
     list: Vec<Scope>,
-    /// The partitions of the current turn so far.
+    /// The partitions of the current latch so far.
     visits: Locked<Vec<Visit>>,
-    /// The number of turns on scopes.
-    pub(super) turns: u32,
+    /// The number of latches on scopes.
+    pub(super) latches: u32,
     /// How many of them a split or a new view cut short before they were complete. Wider scopes would not have helped.
     interrupted: u32,
 }
@@ -122,17 +123,17 @@ impl Scopes {
         });
     }
 
-    fn begin_turn(&mut self) {
-        match self.turns - self.interrupted {
-            ..EXACT_TURNS => {}
-            EXACT_TURNS..MERGED_TURNS => self.merge(),
+    fn begin_latch(&mut self) {
+        match self.latches - self.interrupted {
+            ..EXACT_LATCHES => {}
+            EXACT_LATCHES..MERGED_LATCHES => self.merge(),
             _ => self.list = Database::all().map(Scope::of).collect(),
         }
-        self.turns += 1;
+        self.latches += 1;
         self.visits = Locked::default();
     }
 
-    /// A key of each partition that may have the turn.
+    /// A key of each partition that may have the latch.
     pub(super) fn visited(&self) -> Vec<Bytes> {
         if self.is_empty() {
             Vec::new()
@@ -141,17 +142,17 @@ impl Scopes {
         }
     }
 
-    pub(super) fn checks(&self, turn: u64) -> Vec<ScopeRequest> {
+    pub(super) fn checks(&self, latch: u64) -> Vec<ScopeRequest> {
         let check = |visit: &Visit| {
             let step = Step::Check { since: visit.since? };
-            visit.has_scopes.then_some(ScopeRequest { turn, slots: visit.slots, step })
+            visit.has_scopes.then_some(ScopeRequest { latch, slots: visit.slots, step })
         };
         self.visits.read().iter().filter_map(check).collect()
     }
 }
 
 /// The request for each partition with scopes or keys, in slot order. Earlier keys have priority for the room in a request.
-fn plan(map: &PartitionMap, turn: u64, scopes: &[Scope], keys: Vec<Bytes>) -> Vec<ScopeRequest> {
+fn plan(map: &PartitionMap, latch: u64, scopes: &[Scope], keys: Vec<Bytes>) -> Vec<ScopeRequest> {
     let mut keys_by_slot: BTreeMap<_, (Vec<Bytes>, usize)> = BTreeMap::new();
     for key in keys {
         let (own, bytes) =
@@ -170,12 +171,12 @@ fn plan(map: &PartitionMap, turn: u64, scopes: &[Scope], keys: Vec<Bytes>) -> Ve
         let scopes: Vec<_> = scopes.iter().filter(may_have_keys).cloned().collect();
         let (keys, _) = keys_by_slot.remove(&Some(slots.first)).unwrap_or_default();
         let is_needed = !scopes.is_empty() || !keys.is_empty();
-        is_needed.then_some(ScopeRequest { turn, slots, step: Step::Take { scopes, keys } })
+        is_needed.then_some(ScopeRequest { latch, slots, step: Step::Take { scopes, keys } })
     });
     requests.collect()
 }
 
-/// The log position in an answer. `None` if the turn has ended, or the partition has split.
+/// The log position in an answer. `None` if the latch has ended, or the partition has split.
 fn position(outcome: Outcome) -> Result<Option<LogIndex>, Failure> {
     match outcome {
         Ok(Answer::Response(Response::Held(at))) => Ok(Some(at)),
@@ -200,11 +201,11 @@ async fn ask_all(io: &Io, requests: Vec<Request>) -> Result<bool, Failure> {
 
 async fn take(
     io: Io,
-    turn: u64,
+    latch: u64,
     wanted: (Vec<Scope>, Vec<Bytes>),
     visits: Locked<Vec<Visit>>,
 ) -> Result<bool, Failure> {
-    let requests = plan(&*io.map().await?, turn, &wanted.0, wanted.1);
+    let requests = plan(&*io.map().await?, latch, &wanted.0, wanted.1);
     // A job that cannot succeed, because a later partition is down, must not stop the writers of the earlier ones.
     let probe = |request: &ScopeRequest| {
         let keys = vec![Wanted { key: key_in(request.slots), needs_value: false }];
@@ -238,7 +239,7 @@ fn keys_built_on(Op { key, action }: &Op) -> impl Iterator<Item = &Bytes> {
 }
 
 impl Job {
-    /// Whether the job must take a new turn before it reads these listings. Fails if it must move to the bulk lane.
+    /// Whether the job must take a new latch before it reads these listings. Fails if it must move to the bulk lane.
     pub(super) fn lacks_scopes(
         &mut self,
         cx: &Context<'_>,
@@ -249,7 +250,7 @@ impl Job {
         {
             return Ok(false);
         }
-        if !self.policy().renews_turns {
+        if !self.policy().renews_latches {
             return Err(Limit::ReadRounds.error(
                 "ERR the transaction or script had no effect: it lists keys, and so must run by itself; send it again",
             ));
@@ -260,25 +261,25 @@ impl Job {
             mutate!(cx.backend, ListingOutsideScope if !is_first => continue);
             has_grown |= self.scopes.add(scope);
         }
-        Ok(has_grown || !is_first && !self.turn.is_held())
+        Ok(has_grown || !is_first && !self.latch.is_held())
     }
 
-    /// Begins an attempt with a new turn. Extending the old one would break the order of slots.
+    /// Begins an attempt with a new latch. Extending the old one would break the order of slots.
     pub(super) fn take_scopes(&mut self, cx: &mut Context<'_>) -> Progress {
         self.release(cx);
-        self.scopes.begin_turn();
+        self.scopes.begin_latch();
         self.evaluation = Evaluation::default();
         self.inputs.listings = Listings::default();
-        let turn = cx.backend.rng.below(u64::MAX);
-        self.turn.id = Some(turn);
-        self.turn.count += 1;
+        let latch = cx.backend.rng.below(u64::MAX);
+        self.latch.id = Some(latch);
+        self.latch.count += 1;
         let mut keys: Vec<_> =
             self.inputs.needs.keys().filter(|key| !self.scopes.covers(key)).cloned().collect();
         keys.sort_by_key(|key| {
             self.inputs.discovered.contains(key) && !is_contended(cx.contended, cx.now, key)
         });
         let wanted = (self.scopes.list.clone(), keys);
-        let mut task = Task::new(|io| take(io, turn, wanted, self.scopes.visits.clone()));
+        let mut task = Task::new(|io| take(io, latch, wanted, self.scopes.visits.clone()));
         let result = self.resume(cx, &mut task, None);
         debug_assert!(result.is_none(), "every scope has a partition");
         self.phase = Phase::Taking(task);
@@ -303,17 +304,17 @@ impl Job {
         mut task: ScopeTask,
         answer: Outcome,
     ) -> JobResult {
-        let Some(turn) = self.turn.id else {
-            // The job has yielded its turn while it waited.
+        let Some(latch) = self.latch.id else {
+            // The job has yielded its latch while it waited.
             cx.backend.cancel_reads(Reader::Job(self.id));
-            return Ok(self.take_turn(cx));
+            return Ok(self.take_latch(cx));
         };
         let result = self.resume(cx, &mut task, Some(answer)).transpose()?;
         for visit in
-            self.scopes.visits.read().iter().filter(|it| it.since.is_some()).skip(self.turn.granted.len())
+            self.scopes.visits.read().iter().filter(|it| it.since.is_some()).skip(self.latch.granted.len())
         {
             let key = key_in(visit.slots);
-            self.turn.granted.insert(cx.backend.partition(&key), key);
+            self.latch.granted.insert(cx.backend.partition(&key), key);
         }
         match result {
             None => {
@@ -322,13 +323,13 @@ impl Job {
             }
             Some(false) => {
                 self.scopes.interrupted += 1;
-                Ok(self.take_turn(cx))
+                Ok(self.take_latch(cx))
             }
             Some(true) if self.inputs.needs.is_empty() => {
                 self.read_bytes = 0;
                 self.begin_evaluation(cx, Vec::new(), false)
             }
-            Some(true) => Ok(self.read(cx, Mode::Renewable { turn })),
+            Some(true) => Ok(self.read(cx, Mode::Renewable { latch })),
         }
     }
 
@@ -348,9 +349,9 @@ impl Job {
         if self.scopes.is_empty() {
             return Ok(Progress::Done);
         }
-        let Some(turn) = self.turn.id else { return Ok(self.take_turn(cx)) };
+        let Some(latch) = self.latch.id else { return Ok(self.take_latch(cx)) };
         let checks =
-            self.scopes.checks(turn).into_iter().map(|check| Request::Scope(Box::new(check))).collect();
+            self.scopes.checks(latch).into_iter().map(|check| Request::Scope(Box::new(check))).collect();
         self.on_checking(cx, Task::new(async move |io| ask_all(&io, checks).await), None)
     }
 
@@ -368,7 +369,7 @@ impl Job {
             Some(true) => Progress::Done,
             Some(false) => {
                 self.conflicts += 1;
-                self.take_turn(cx)
+                self.take_latch(cx)
             }
         })
     }
@@ -379,17 +380,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_complete_turns_widen_the_scopes() {
+    fn only_complete_latches_widen_the_scopes() {
         let mut scope = Scope::of(Database::default());
         scope.prefix = Bytes::from("seat:");
         let mut scopes = Scopes::default();
         scopes.add(scope.clone());
-        for _ in 0..2 * MERGED_TURNS {
-            scopes.begin_turn();
+        for _ in 0..2 * MERGED_LATCHES {
+            scopes.begin_latch();
             scopes.interrupted += 1;
         }
         assert_eq!(scopes.list, [scope]);
-        (0..=MERGED_TURNS).for_each(|_| scopes.begin_turn());
+        (0..=MERGED_LATCHES).for_each(|_| scopes.begin_latch());
         assert!(scopes.covers(b"other"));
     }
 }

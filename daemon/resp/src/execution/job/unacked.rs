@@ -73,9 +73,9 @@ impl Job {
         if self.attempt.link.has_predecessors() {
             return self.await_predecessors(cx);
         }
-        // If nothing is found, the job must still check that no element has returned since its read. A turn has
+        // If nothing is found, the job must still check that no element has returned since its read. A latch has
         // kept returns out, and checking again after it could go on forever.
-        self.attempt.is_atomic &= self.turn.count > 0;
+        self.attempt.is_atomic &= self.latch.count > 0;
         self.fallbacks.searches_unacked = true;
         let slots: BTreeSet<_> =
             self.evaluation.buffer.keys_with_unacked_changes().map(|key| slot_of(key)).collect();

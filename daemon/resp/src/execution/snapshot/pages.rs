@@ -54,7 +54,7 @@ impl Pages {
 
 impl Round {
     pub(super) fn send_pages(&mut self, backend: &mut Backend) {
-        // A turn must visit the partitions in slot order, and can grow only once it is granted.
+        // A latch must visit the partitions in slot order, and can grow only once it is granted.
         let window = match &self.pages {
             Some(pages) if !matches!(self.mode, Mode::Renewable { .. }) => pages.window,
             _ => 1,

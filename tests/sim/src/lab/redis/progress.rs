@@ -44,7 +44,7 @@ async fn add_natively(io: &mut Io, amounts: &[(&str, i64)]) -> Check {
     Ok(())
 }
 
-/// In the first four of eight seeds no daemon has an executor, so that the gateways must take turns.
+/// In the first four of eight seeds no daemon has an executor, so that the gateways must take latches.
 fn start_contended(seed: u64, partitions: u32, mutations: Mutations) -> Result<Cluster, Violation> {
     let mut scenario = scenario(seed, partitions, mutations);
     scenario.redis.iter_mut().filter(|_| seed & 4 == 0).for_each(|gateways| gateways.executors = 0);
@@ -129,12 +129,12 @@ pub(crate) fn collections_in_a_healthy_cluster(seed: u64, mutations: Mutations) 
     sim.world.record.redis.borrow().check()
 }
 
-/// So many native transactions queue for two keys that a gateway must repeat its request for a turn while it waits.
-pub(crate) fn a_turn_behind_a_long_queue(seed: u64, mutations: Mutations) -> Check {
+/// So many native transactions queue for two keys that a gateway must repeat its request for a latch while it waits.
+pub(crate) fn a_latch_behind_a_long_queue(seed: u64, mutations: Mutations) -> Check {
     share_two_keys(seed, mutations, 64, &script("EVAL", TRANSFER, "2 a b -1 1"))
 }
 
-/// Scripts take a turn on `a` and then discover `b`, while native transactions lock `b` and then wait for `a`.
+/// Scripts take a latch on `a` and then discover `b`, while native transactions lock `b` and then wait for `a`.
 pub(crate) fn a_discovered_key_that_is_locked(seed: u64, mutations: Mutations) -> Check {
     share_two_keys(
         seed,
@@ -144,7 +144,7 @@ pub(crate) fn a_discovered_key_that_is_locked(seed: u64, mutations: Mutations) -
     )
 }
 
-/// Native tasks and a Redis command transfer between two partitions. Nothing may fail, and no turn may time out.
+/// Native tasks and a Redis command transfer between two partitions. Nothing may fail, and no latch may time out.
 fn share_two_keys(seed: u64, mutations: Mutations, native_tasks: usize, transfer: &Command) -> Check {
     let mut sim = start_contended(seed, 2, mutations)?;
     for (at, transfer) in vec![transfer.clone(); 2 * GATEWAYS].into_iter().enumerate() {
@@ -165,7 +165,7 @@ fn share_two_keys(seed: u64, mutations: Mutations, native_tasks: usize, transfer
     }
     run_clients(&mut sim)?;
     let timeouts: u64 = sim.world.stores().map(|store| store.stats().turns_timed_out).sum();
-    ensure!(timeouts == 0, Progress, "{timeouts} turns timed out without any fault");
+    ensure!(timeouts == 0, Progress, "{timeouts} latches timed out without any fault");
     Ok(())
 }
 
@@ -174,8 +174,8 @@ pub(crate) fn a_hot_key(seed: u64, mutations: Mutations) -> Check {
     increment_one_key(seed, mutations, |_| Ok(()))
 }
 
-/// The gateways that share a hot key stall one after another, for longer than a turn is held.
-pub(crate) fn a_gateway_that_outsleeps_its_turn(seed: u64, mutations: Mutations) -> Check {
+/// The gateways that share a hot key stall one after another, for longer than a latch is held.
+pub(crate) fn a_gateway_that_outsleeps_its_latch(seed: u64, mutations: Mutations) -> Check {
     increment_one_key(seed, mutations, |sim| {
         (1..=GATEWAYS).try_for_each(|gateway| {
             sim.pass(100 * MILLIS)?;

@@ -200,7 +200,7 @@ pub(crate) fn a_crowded_queue_in_three_zones(mutations: Mutations) -> Check {
     let mut zones = Zones::new(64, 30 * MILLIS, true, mutations)?;
     zones.run(0..48, WARM_UP + 2, |_| vec![script("EVAL", TAKE_JOB, "9 id a b c d e f g h")])?;
     zones.expect("a queue's script on 64 partitions", 18.0)?;
-    // With one connection per zone, no gateway finds a key busy. At this distance, a turn outlasts the timeout.
+    // With one connection per zone, no gateway finds a key busy. At this distance, a latch outlasts the timeout.
     let mut zones = Zones::new(64, 80 * MILLIS, true, mutations)?;
     zones.run(0..GATEWAYS, WARM_UP + 4, |_| vec![script("EVAL", TAKE_JOB, "9 id a b c d e f g h")])
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::message::backup::BackupRequest;
 use crate::message::data::{Call, Decision, Kind, Query, Transaction};
 use crate::message::forward::*;
-use crate::message::turn::{CommitOptions, Envelope};
+use crate::message::latch::{CommitOptions, Envelope};
 
 #[test]
 fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
@@ -33,9 +33,9 @@ fn receipts_match_golden_bytes() {
         remote: Vec::new(),
     };
     assert_eq!(Call::receipts(&encode_whole(&call)), Some(receipts));
-    for turn in [None, Some(NONCE)] {
+    for latch in [None, Some(NONCE)] {
         assert!(Envelope::has_receipts(&Envelope::encode_call(
-            CommitOptions { turn, ..Default::default() },
+            CommitOptions { latch, ..Default::default() },
             &call
         )));
     }

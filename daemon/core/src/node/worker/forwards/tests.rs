@@ -2,7 +2,7 @@
 
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Action, Call, Transaction};
-use haystack_wire::message::turn::{CommitOptions, Envelope};
+use haystack_wire::message::latch::{CommitOptions, Envelope};
 
 use super::*;
 use crate::node::worker::load::tests::{GROUP, leader, operations};

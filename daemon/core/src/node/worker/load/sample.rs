@@ -7,8 +7,8 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{BorrowedWrite, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Wanted};
 use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::latch::Envelope;
 use haystack_wire::message::splitting::SAMPLE_LEN;
-use haystack_wire::message::turn::Envelope;
 use haystack_wire::slot::slot_of;
 
 /// Keeps the keys within `owned`, and returns the range of their slots. `None` if there are no such keys.
@@ -36,7 +36,7 @@ pub(super) fn keys_of(request: &RequestBody) -> Option<Vec<Bytes>> {
     let of_wanted = |keys: Vec<Wanted>| keys.into_iter().map(|wanted| wanted.key).collect();
     match Kind::of(command) {
         Kind::Command => Some(vec![command.slice_ref(BorrowedWrite::of(command)?.change.key())]),
-        Kind::Query if KeyRequest::matches(command) => match decode_whole(command, "turn").ok()? {
+        Kind::Query if KeyRequest::matches(command) => match decode_whole(command, "latch").ok()? {
             KeyRequest::Fetch { is_peek: false, keys, .. } => Some(of_wanted(keys)),
             // The commit or read that validates these keys names them all. Counted one by one, a script's reads would
             // pass for independent requests.
@@ -82,7 +82,7 @@ mod tests {
     use haystack_wire::ids::{GroupId, LogIndex, SessionId};
     use haystack_wire::message::data::{Action, Transaction};
     use haystack_wire::message::fetch::KeyRequest;
-    use haystack_wire::message::turn::CommitOptions;
+    use haystack_wire::message::latch::CommitOptions;
 
     use super::*;
 

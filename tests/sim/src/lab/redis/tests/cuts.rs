@@ -53,7 +53,7 @@ fn writers_continue_and_see_the_whole_cut() {
         let sim = &mut start(seed);
         let added = Rc::new(RefCell::new(0));
         let counter = Rc::downgrade(&added);
-        // The writer makes the command take a turn. It stops when its counter is dropped.
+        // The writer makes the command take a latch. It stops when its counter is dropped.
         connect(sim, 1, |mut io| async move {
             while counter.strong_count() > 0 {
                 assert!(matches!(io.ask(commands("XADD x * f v")).await?, Reply::Bulk(_)));

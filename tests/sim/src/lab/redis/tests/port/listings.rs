@@ -121,7 +121,7 @@ fn a_script_gets_an_undeclared_key_that_transactions_write_together_with_its_sco
 #[test]
 fn a_listing_gives_way_to_a_bulk_script_that_has_a_later_partition_and_needs_an_earlier_one() {
     let store = Store::start();
-    // The increments make the bulk script take a turn on its declared key.
+    // The increments make the bulk script take a latch on its declared key.
     let disturb = async |redis: &mut Raw, client: usize, _| match client {
         1 | 2 | 5 | 6 => assert!(call(redis, &["INCR", TAGS[client % 2]]).await.line.starts_with(':')),
         4 => assert_eq!(
@@ -143,7 +143,7 @@ fn a_listing_gives_way_to_a_bulk_script_that_has_a_later_partition_and_needs_an_
 }
 
 #[test]
-fn a_script_may_list_more_patterns_than_a_turn_has_scopes() {
+fn a_script_may_list_more_patterns_than_a_latch_has_scopes() {
     let store = Settings::single(2).start();
     let redis = &mut store.raw(0);
     load(redis, "MSET", "user:#:name 1", 70);
@@ -233,6 +233,6 @@ fn no_seat_is_sold_twice_if_a_fault_follows_any_step() {
     interrupt_each_step(|store| store.lead("{b}", 1));
     interrupt_each_step(|store| store.split(1));
     interrupt_each_step(|store| store.kill(0));
-    // The turn times out while its gateway stands still.
+    // The latch times out while its gateway stands still.
     interrupt_each_step(|store| store.set_paused(0, true));
 }

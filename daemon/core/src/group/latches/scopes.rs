@@ -1,17 +1,17 @@
 //! Reservations of scopes: of all keys with a prefix, whether or not they exist.
 //!
-//! A turn reserves scopes to isolate listings (daemon/resp/src/execution/job/scopes.rs). **Safety depends on a held
-//! scope**: it stops every other write of its keys, so they stay unchanged for as long as the turn has its place.
+//! A latch reserves scopes to isolate listings (daemon/resp/src/execution/job/scopes.rs). **Safety depends on a held
+//! scope**: it stops every other write of its keys, so they stay unchanged for as long as the latch has its place.
 //!
 //! Waiting is only a matter of fairness. A request waits for a scope until it has no locks, and meanwhile stops the later
 //! requests that could starve it:
 //!
-//! | Later request | Behind a turn | Behind a flush |
+//! | Later request | Behind a latch | Behind a flush |
 //! |---|---|---|
-//! | A plain write, an `Execute` or a turn on keys | Waits, unless the turn yields | Passes |
-//! | A `Prepare` | Waits, unless the turn yields | Waits, unless the flush yields |
-//! | A `Stage` | Waits, unless the turn may be waiting for its commit | The same |
-//! | A turn on scopes | Waits | Waits |
+//! | A plain write, an `Execute` or a latch on keys | Waits, unless the latch yields | Passes |
+//! | A `Prepare` | Waits, unless the latch yields | Waits, unless the flush yields |
+//! | A `Stage` | Waits, unless the latch may be waiting for its commit | The same |
+//! | A latch on scopes | Waits | Waits |
 //! | A flush | Waits | Passes |
 //!
 //! A waiter *yields* while a large commit or an old lock keeps it waiting anyway, so that small writes go on.
@@ -59,9 +59,9 @@ impl Reservation {
         match writer.id {
             WriterId::Stage(..) => !is_awaited(),
             WriterId::Flush(..) => !self.is_flush,
-            WriterId::Turn(_) if !writer.scopes.is_empty() => true,
+            WriterId::Latch(_) if !writer.scopes.is_empty() => true,
             WriterId::Prepare(_) => self.priority != Priority::Yields,
-            WriterId::Turn(_) | WriterId::Write(..) => self.priority != Priority::Yields && !self.is_flush,
+            WriterId::Latch(_) | WriterId::Write(..) => self.priority != Priority::Yields && !self.is_flush,
         }
     }
 }
@@ -70,8 +70,8 @@ impl Reservation {
 #[derive(Debug, Default)]
 pub(super) struct ScopeReservations {
     by_rank: BTreeMap<Rank, Reservation>,
-    /// Whether a renewable turn holds only keys. A waiter may wait for it, and its commit does not name it.
-    pub(super) has_turn_on_keys: bool,
+    /// Whether a renewable latch holds only keys. A waiter may wait for it, and its commit does not name it.
+    pub(super) has_latch_on_keys: bool,
 }
 
 impl ScopeReservations {
@@ -93,18 +93,19 @@ impl ScopeReservations {
         self.by_rank.values().any(|it| it.is_flush)
     }
 
-    /// Whether a turn holds a scope with this key.
+    /// Whether a latch holds a scope with this key.
     pub(super) fn holds(&self, key: &[u8]) -> bool {
         self.by_rank.values().any(|it| it.priority == Priority::Holds && covers(&it.scopes, key))
     }
 
-    /// Whether the request at `rank` must wait for a holder or an earlier waiter. With `has_turn`, it is the commit of a turn.
+    /// Whether the request at `rank` must wait for a holder or an earlier waiter. With `has_latch`, it is the commit of a
+    /// latch.
     #[inline]
-    pub(super) fn blocks(&self, store: &Store, writer: &Writer, rank: Rank, has_turn: bool) -> bool {
+    pub(super) fn blocks(&self, store: &Store, writer: &Writer, rank: Rank, has_latch: bool) -> bool {
         // A waiter needs the locks of a commit that has begun here to be released, so stopping that could deadlock.
         let is_awaited = || {
-            has_turn
-                || self.has_turn_on_keys
+            has_latch
+                || self.has_latch_on_keys
                 || matches!(writer.id, WriterId::Stage(commit, _)
                     if store.large_commits().staged().any(|id| id.session == commit))
         };

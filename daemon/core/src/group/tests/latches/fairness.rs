@@ -18,9 +18,9 @@ fn refused_waiters_keep_their_order_when_they_retry_in_reverse() {
     assert!(first.iter().all(|id| leader.refusal(*id) == Some(Refusal::Overloaded)));
     let newcomer = leader.send(&leader.put(7, "a"));
     requests.reverse();
-    let [lock, turn, ..] = requests.map(|request| leader.submit(request));
+    let [lock, latch, ..] = requests.map(|request| leader.submit(request));
     leader.send(&release(1));
-    assert_eq!(leader.value(turn).unwrap(), "6");
+    assert_eq!(leader.value(latch).unwrap(), "6");
     assert!(leader.waits(lock));
     leader.send(&release(2));
     assert!(leader.is_served(lock) && leader.waits(newcomer));
@@ -55,7 +55,7 @@ fn earlier_waiter_that_returns_does_not_delay_the_holders_commit() {
     leader.pass(HOLD_MS);
     assert!(leader.serves(&take(2, "a")));
     assert!(!leader.serves(&leader.put(5, "a")));
-    assert_eq!(leader.commit(in_turn(2), &leader.increment(1, "a")), None);
+    assert_eq!(leader.commit(latched(2), &leader.increment(1, "a")), None);
     assert_eq!(leader.store().keys().get(b"a").unwrap().value, "5");
 }
 
@@ -124,13 +124,13 @@ fn late_prepare_of_a_committed_transaction_does_not_lock_a_contended_key() {
 }
 
 #[test]
-fn full_queue_refuses_further_waiters_but_grants_turns_on_free_keys() {
+fn full_queue_refuses_further_waiters_but_grants_latches_on_free_keys() {
     let many_keys = "a".repeat(data::KEYS_MAX);
     for (names, fitting) in [("a", 2048), (many_keys.as_str(), 4)] {
         let mut leader = Leader::new();
         leader.send(&prepare(1, "a"));
         let waiters: Vec<u64> =
-            (0..=fitting).map(|turn| leader.submit(encode_whole(&take(turn, names)))).collect();
+            (0..=fitting).map(|latch| leader.submit(encode_whole(&take(latch, names)))).collect();
         assert!(leader.serves(&take(u64::MAX, "b")));
         let (last, others) = waiters.split_last().unwrap();
         assert!(others.iter().all(|id| leader.waits(*id)));

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::scopes::ScopeReservations;
 use super::writer::Rank;
 
-/// The most keys that renewals may add to all turns. Each takes about 16 bytes.
+/// The most keys that renewals may add to all latches. Each takes about 16 bytes.
 const ADDED_KEYS_MAX: usize = 2_000_000;
 
 /// A request's reservation of a key. The lowest has priority, so a holder precedes all waiters.
@@ -23,7 +23,7 @@ pub(super) enum Reservation {
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
     queued: BTreeSet<(u64, Reservation)>,
-    /// The keys that renewals have added to each granted turn.
+    /// The keys that renewals have added to each granted latch.
     added: BTreeMap<Rank, BTreeSet<u64>>,
     pub(super) scopes: ScopeReservations,
 }
@@ -39,7 +39,7 @@ impl Reservations {
         }
     }
 
-    /// Makes a granted turn hold more keys, if there is room. It may share them with other holders.
+    /// Makes a granted latch hold more keys, if there is room. It may share them with other holders.
     pub(super) fn add<'a>(&mut self, rank: Rank, keys: impl Iterator<Item = &'a Bytes>) {
         let room = ADDED_KEYS_MAX - self.added.values().map(BTreeSet::len).sum::<usize>();
         self.added.entry(rank).or_default().extend(keys.take(room).map(|key| xxh3_64(key)));

@@ -9,7 +9,7 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::Wanted;
 use haystack_wire::message::fetch::{Hold, Selector};
-use haystack_wire::message::turn::HOLD_MAX_MS;
+use haystack_wire::message::latch::HOLD_MAX_MS;
 
 use super::reservations::{Reservation, Reservations};
 use super::scopes::{Priority, ScopeWait};
@@ -32,9 +32,9 @@ const ABSENCE_MAX: Duration = Duration::from_secs(1);
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// The longest time for which a request keeps its other keys while it waits for an old lock.
 const INSIST_MAX: Duration = Duration::from_secs(1);
-/// How long a renewable turn lasts without a renewal. Its holder cannot send one while it evaluates a command.
+/// How long a renewable latch lasts without a renewal. Its holder cannot send one while it evaluates a command.
 const RENEWED_HOLD: Duration = Duration::from_secs(5);
-/// How long a renewable turn lasts at most.
+/// How long a renewable latch lasts at most.
 const RENEWED_HOLD_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
@@ -46,7 +46,7 @@ pub(in crate::group) enum Work {
         selections: Vec<Selector>,
         hold: Hold,
     },
-    /// Takes a renewable turn on the writer's scopes and keys, and reads nothing.
+    /// Takes a renewable latch on the writer's scopes and keys, and reads nothing.
     TakeScopes,
 }
 
@@ -82,7 +82,7 @@ pub(super) enum State {
     Absent { since: Instant },
     /// A `Take` holds its keys, and waits for its read round and for the entries below `end` to be applied.
     Draining { end: LogIndex },
-    /// A turn has been granted.
+    /// A latch has been granted.
     Granted { until: Instant },
     /// A `Prepare` was appended below `end`, and holds its keys until its locks exist. An appended flush
     /// keeps waiting too, since it may still meet the locks of the entries before it.
@@ -97,9 +97,9 @@ pub(super) struct Place {
     pub(super) attempt: Option<Attempt>,
     /// Whether this replica has confirmed its leadership since a `Take` first arrived.
     pub(super) is_confirmed: bool,
-    /// For a granted turn that is renewable, its latest end.
+    /// For a granted latch that is renewable, its latest end.
     pub(super) renewable_until: Option<Instant>,
-    /// For a turn that a request for scopes has got, the applied index at its grant.
+    /// For a latch that a request for scopes has got, the applied index at its grant.
     pub(super) granted_at: Option<LogIndex>,
     pub(super) scope_wait: ScopeWait,
     /// The bytes charged to the queue's limit.
@@ -161,7 +161,7 @@ impl Place {
         self.renew(now);
     }
 
-    /// Extends the turn if it is granted and renewable, and returns whether it is.
+    /// Extends the latch if it is granted and renewable, and returns whether it is.
     pub(super) fn renew(&mut self, now: Instant) -> bool {
         if let Some(end) = self.renewable_until {
             self.state = State::Granted { until: end.min(now + RENEWED_HOLD) };

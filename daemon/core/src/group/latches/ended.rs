@@ -1,4 +1,4 @@
-//! Remembers recently ended turns and transactions, so that a delayed duplicate does not reserve their keys again.
+//! Remembers recently ended latches and transactions, so that a delayed duplicate does not reserve their keys again.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

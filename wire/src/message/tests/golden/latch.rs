@@ -1,9 +1,9 @@
-//! Golden samples of turn requests and envelopes.
+//! Golden samples of latch requests and envelopes.
 
 use super::*;
 use crate::message::data::{Call, Kind, Query, TransactionId, Wanted};
 use crate::message::fetch::{Hold, KeyRequest};
-use crate::message::turn::*;
+use crate::message::latch::*;
 
 #[test]
 fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
@@ -14,10 +14,10 @@ fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
             "25 01 01 01 'k' 01 00",
         ),
         (
-            KeyRequest::Take { turn: NONCE, hold: Hold::Millis(1000), keys, selections: Vec::new() },
+            KeyRequest::Take { latch: NONCE, hold: Hold::Millis(1000), keys, selections: Vec::new() },
             "26 0102030405060708 43e8 01 01 'k' 01 00",
         ),
-        (KeyRequest::Release { turn: NONCE, key: text("k") }, "27 0102030405060708 01 'k'"),
+        (KeyRequest::Release { latch: NONCE, key: text("k") }, "27 0102030405060708 01 'k'"),
     ];
     check(&samples);
     for (request, _) in samples {
@@ -34,7 +34,7 @@ fn envelopes_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
     let (plain, encoded) = (CommitOptions::default(), encode_whole(&call));
     assert_eq!(Envelope::encode_call(plain, &call), encoded);
     for (options, header) in [
-        (CommitOptions { turn: Some(NONCE), ..plain }, "1f 01 0102030405060708 00 00 00"),
+        (CommitOptions { latch: Some(NONCE), ..plain }, "1f 01 0102030405060708 00 00 00"),
         (CommitOptions { is_merged: true, ..plain }, "1f 00 01 00 00"),
         (CommitOptions { is_immediate: true, ..plain }, "1f 00 00 01 00"),
         (CommitOptions { is_draining: true, ..plain }, "1f 00 00 00 01"),

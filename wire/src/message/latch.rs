@@ -1,5 +1,5 @@
 //! The options of clients that read keys, compute, and then commit on condition that the keys are unchanged
-//! (docs/internals/partitions.md#turns).
+//! (docs/internals/partitions.md#latches).
 //!
 //! None of this enters the log.
 
@@ -18,12 +18,12 @@ pub const HOLD_MAX_MS: u32 = 2000;
 /// Options for a leader's admission of a transaction's `Prepare` and `Execute` calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CommitOptions {
-    /// The turn that this commit uses and ends.
-    pub turn: Option<u64>,
+    /// The latch that this commit uses and ends.
+    pub latch: Option<u64>,
     /// Whether the transaction merges independent writes. If one of its keys is watched, it is declined,
     /// because the watcher would see only the net change.
     pub is_merged: bool,
-    /// Whether the call is refused as `Overloaded` instead of waiting for a lock or for another client's turn. A call
+    /// Whether the call is refused as `Overloaded` instead of waiting for a lock or for another client's latch. A call
     /// that never waits cannot deadlock, so it may be sent out of slot order.
     ///
     /// An `Execute` is declined instead, and also if a version that it tests has changed, or is about to.
@@ -37,7 +37,7 @@ pub struct CommitOptions {
 
 /// The options that every envelope has.
 struct Header {
-    turn: Option<u64>,
+    latch: Option<u64>,
     is_merged: bool,
     is_immediate: bool,
     is_draining: bool,
@@ -68,11 +68,11 @@ impl Guard {
 /// An envelope has the rights and the answer of its call. It consists of these parts:
 ///
 /// - the byte 31, or the byte 30 and a `Guard`, whose positions ascend;
-/// - an optional `turn` of 8 bytes, and the flags `is_merged`, `is_immediate` and `is_draining`;
+/// - an optional `latch` of 8 bytes, and the flags `is_merged`, `is_immediate` and `is_draining`;
 /// - unless `no_unacked` is empty, the byte 29 and that filter as 8 bytes, in which each key sets two bits, whose
 ///   positions are the lowest and the highest six bits of the key's XXH3-64;
 /// - a `Prepare`, an `Execute` or an `ExecuteFor`, or from feature level 9 on a `Stage`. That enters the
-///   [scopes](super::scope) of its `turn` without ending it, and is answered `Locked` instead of waiting.
+///   [scopes](super::scope) of its `latch` without ending it, and is answered `Locked` instead of waiting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The options for admitting the call.
@@ -89,8 +89,8 @@ impl Envelope {
 
     /// Encodes everything before the call, and reserves room for the call.
     fn begin(guard: Option<&Guard>, options: CommitOptions, call_bytes: usize) -> Vec<u8> {
-        let CommitOptions { turn, is_merged, is_immediate, is_draining, no_unacked } = options;
-        let header = Header { turn, is_merged, is_immediate, is_draining };
+        let CommitOptions { latch, is_merged, is_immediate, is_draining, no_unacked } = options;
+        let header = Header { latch, is_merged, is_immediate, is_draining };
         let filter_bytes = if no_unacked.is_empty() { 0 } else { 1 + size_of::<KeyFilter>() };
         let mut bytes = Vec::with_capacity(
             1 + guard.map_or(0, Guard::encoded_len) + header.encoded_len() + filter_bytes + call_bytes,
@@ -145,21 +145,21 @@ impl Envelope {
         if *tag == Guard::TAG {
             Guard::decode(&mut reader).ok()?;
         }
-        let Header { turn, is_merged, is_immediate, is_draining } = Header::decode(&mut reader).ok()?;
+        let Header { latch, is_merged, is_immediate, is_draining } = Header::decode(&mut reader).ok()?;
         let (no_unacked, call) = match reader.rest() {
             [Self::FILTER_TAG, rest @ ..] => {
                 rest.split_first_chunk().map(|(bits, call)| (KeyFilter(u64::from_be_bytes(*bits)), call))?
             }
             call => (KeyFilter::default(), call),
         };
-        let options = CommitOptions { turn, is_merged, is_immediate, is_draining, no_unacked };
+        let options = CommitOptions { latch, is_merged, is_immediate, is_draining, no_unacked };
         let call = command.slice_ref(call);
         let is_valid = Call::is_prepare(&call)
             || Call::is_execute(&call)
-            || turn.is_some() && LargeCall::is_stage(&call);
+            || latch.is_some() && LargeCall::is_stage(&call);
         is_valid.then_some(Self { options, call })
     }
 }
 
 record!(Guard { since: Plain, keys: Many::of(KEYS_MAX, 1, Amount) });
-record!(Header { turn: Maybe(Fixed), is_merged: Flag, is_immediate: Flag, is_draining: Flag });
+record!(Header { latch: Maybe(Fixed), is_merged: Flag, is_immediate: Flag, is_draining: Flag });

@@ -34,7 +34,7 @@ fn a_stage_gets_locked_keys_before_later_transactions() {
 }
 
 #[test]
-fn a_stage_does_not_wait_for_a_turn() {
+fn a_stage_does_not_wait_for_a_latch() {
     let mut leader = Leader::new();
     assert!(leader.serves(&take(1, "a")));
     let stage = leader.stage("a");

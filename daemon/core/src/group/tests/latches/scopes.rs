@@ -1,4 +1,4 @@
-//! Turns on scopes, and flushes, in the queue of writers.
+//! Latches on scopes, and flushes, in the queue of writers.
 
 use haystack_wire::database::Database;
 use haystack_wire::message::caches::Scope;
@@ -16,17 +16,17 @@ impl Leader {
         id
     }
 
-    fn send_step(&mut self, turn: u64, step: Step) -> u64 {
-        self.send_command(ScopeRequest { turn, slots: self.store().slots(), step }.to_command())
+    fn send_step(&mut self, latch: u64, step: Step) -> u64 {
+        self.send_command(ScopeRequest { latch, slots: self.store().slots(), step }.to_command())
     }
 
-    fn take_scope(&mut self, turn: u64, prefix: &'static str) -> u64 {
+    fn take_scope(&mut self, latch: u64, prefix: &'static str) -> u64 {
         let mut scope = Scope::of(Database::default());
         scope.prefix = prefix.into();
-        self.send_step(turn, Step::Take { scopes: vec![scope], keys: Vec::new() })
+        self.send_step(latch, Step::Take { scopes: vec![scope], keys: Vec::new() })
     }
 
-    /// The position in the answer to a request about scopes, unless the turn has ended.
+    /// The position in the answer to a request about scopes, unless the latch has ended.
     fn position(&self, id: u64) -> Option<LogIndex> {
         match &self.outcomes[&id] {
             Outcome::Response(response) if let Response::Held(at) = **response => Some(at),
@@ -37,8 +37,8 @@ impl Leader {
         }
     }
 
-    fn has_lasted(&mut self, turn: u64, since: LogIndex) -> bool {
-        let check = self.send_step(turn, Step::Check { since });
+    fn has_lasted(&mut self, latch: u64, since: LogIndex) -> bool {
+        let check = self.send_step(latch, Step::Check { since });
         self.position(check).is_some()
     }
 
@@ -82,7 +82,7 @@ fn a_scope_is_granted_after_earlier_locks_and_before_later_writes() {
 }
 
 #[test]
-fn a_turn_that_a_delayed_request_has_got_again_fails_its_check() {
+fn a_latch_that_a_delayed_request_has_got_again_fails_its_check() {
     let mut leader = Leader::new();
     let take = leader.take_scope(1, "a");
     let since = leader.position(take).unwrap();
@@ -93,12 +93,12 @@ fn a_turn_that_a_delayed_request_has_got_again_fails_its_check() {
 }
 
 #[test]
-fn the_commit_of_a_turn_enters_its_scope_and_does_not_wait_for_another() {
+fn the_commit_of_a_latch_enters_its_scope_and_does_not_wait_for_another() {
     let mut leader = Leader::new();
     let take = leader.take_scope(1, "a");
     leader.take_scope(2, "b");
     let [foreign, own] =
-        ["b", "a"].map(|key| leader.send_command(Envelope::wrap(in_turn(1), &stage(key).to_command())));
+        ["b", "a"].map(|key| leader.send_command(Envelope::wrap(latched(1), &stage(key).to_command())));
     assert_eq!(leader.outcomes[&foreign], LargeReply::Locked(None).into());
     assert!(leader.is_served(own) && leader.store().locks().is_locked(b"a"));
     assert!(leader.has_lasted(1, leader.position(take).unwrap()));

@@ -1,19 +1,19 @@
-//! A job's turn on its keys (docs/internals/partitions.md#turns). Safety depends on it only for [scopes](super::scopes).
+//! A job's latch on its keys (docs/internals/partitions.md#latches). Safety depends on it only for [scopes](super::scopes).
 //!
 //! A job commits on condition that the keys which it has read are unchanged, so it could lose to other writers forever. A
-//! *turn* reserves the keys at their leaders from the read to the commit. Turns are not logged, and a change of leader or
-//! view drops them. A lost turn costs only a retry.
+//! *latch* reserves the keys at their leaders from the read to the commit. Latches are not logged, and a change of leader
+//! or view drops them. A lost latch costs only a retry.
 //!
 //! The request `Take` reserves and reads the keys, and other writes to them wait. Reads, fences, `Finish`, `Recover`,
-//! large commits and expiry ignore turns on keys. A *renewable* turn, which the bulk lane uses, lasts longer and can gain
-//! keys. `wire/src/message/turn.rs` defines the requests.
+//! large commits and expiry ignore latches on keys. A *renewable* latch, which the bulk lane uses, lasts longer and can
+//! gain keys. `wire/src/message/latch.rs` defines the requests.
 //!
-//! At the leader, plain writes, `Execute`, `Prepare` and `Take` share one queue (`daemon/core/src/group/turns.rs`), and
-//! get each key in order of arrival. A request that is refused as `Overloaded` keeps its place for its keys if it is
-//! retried within 1 s.
+//! At the leader, plain writes, `Execute`, `Prepare` and `Take` share one queue (`daemon/core/src/group/latches.rs`),
+//! and get each key in order of arrival. A request that is refused as `Overloaded` keeps its place for its keys if it
+//! is retried within 1 s.
 //!
-//! A job takes its turns in slot order, as transactions take locks. If it needs a busy key outside its turn, it gives the
-//! turn up, so waiting cannot deadlock.
+//! A job takes its latches in slot order, as transactions take locks. If it needs a busy key outside its latch, it gives
+//! the latch up, so waiting cannot deadlock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,45 +30,45 @@ use super::Context;
 const RENEWAL_PERIOD: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
-pub(in crate::execution) struct Turn {
-    /// The turn that the job holds or waits for.
+pub(in crate::execution) struct Latch {
+    /// The latch that the job holds or waits for.
     pub(super) id: Option<u64>,
-    /// The number of turns taken so far. Each is held longer than the one before.
+    /// The number of latches taken so far. Each is held longer than the one before.
     pub(super) count: u32,
-    /// If the turn is renewable, one of its keys in each partition that has granted it.
+    /// If the latch is renewable, one of its keys in each partition that has granted it.
     pub(super) granted: BTreeMap<Option<GroupId>, Bytes>,
     renew_at: Instant,
     /// Since when the job has been reading without an answer.
     pub(super) silent_since: Option<Instant>,
 }
 
-impl Turn {
+impl Latch {
     pub(in crate::execution) const fn is_held(&self) -> bool {
         self.id.is_some()
     }
 
-    /// Forgets the current turn, and returns it.
+    /// Forgets the current latch, and returns it.
     pub(super) fn end(&mut self) -> Option<u64> {
         self.id.take().inspect(|_| *self = Self { count: self.count, ..Self::default() })
     }
 
-    /// Whether a renewable turn may be part of a deadlock.
+    /// Whether a renewable latch may be part of a deadlock.
     pub(super) fn has_stalled(&mut self, now: Instant, is_reading: bool, timeout: Duration) -> bool {
         let is_waiting = is_reading && self.is_held() && !self.granted.is_empty();
         self.silent_since = self.silent_since.or(Some(now)).filter(|_| is_waiting);
         self.silent_since.is_some_and(|since| since + timeout <= now)
     }
 
-    /// Renews a renewable turn if that is due. A turn outlasts several lost renewals.
+    /// Renews a renewable latch if that is due. A latch outlasts several lost renewals.
     pub(super) fn renew(&mut self, cx: &mut Context<'_>) {
-        let Some(turn) = self.id.filter(|_| !self.granted.is_empty() && self.renew_at <= cx.now) else {
+        let Some(latch) = self.id.filter(|_| !self.granted.is_empty() && self.renew_at <= cx.now) else {
             return;
         };
         self.renew_at = cx.now + RENEWAL_PERIOD;
         for key in self.granted.values().cloned() {
             let keys = vec![Wanted { key, needs_value: false }];
             let take =
-                KeyRequest::Take { turn, hold: Hold::Renewable, keys, selections: vec![Selector::Look] };
+                KeyRequest::Take { latch, hold: Hold::Renewable, keys, selections: vec![Selector::Look] };
             let _ = cx.backend.client.submit(cx.now, Request::Keys(take), self.renew_at);
         }
     }

@@ -1,7 +1,7 @@
 //! A guarded call takes effect only if its key has been absent ever since the client's read.
 
 use haystack_wire::message::client::Decline;
-use haystack_wire::message::turn::Guard;
+use haystack_wire::message::latch::Guard;
 
 use super::*;
 

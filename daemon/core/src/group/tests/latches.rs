@@ -1,4 +1,4 @@
-//! Turns, commit options, and the order in which waiting writers are served.
+//! Latches, commit options, and the order in which waiting writers are served.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use haystack_wire::message::data::{
     TransactionId, Update, Wanted, stamp,
 };
 use haystack_wire::message::fetch::{Hold, KeyRequest};
-use haystack_wire::message::turn::{CommitOptions, Envelope, HOLD_MAX_MS};
+use haystack_wire::message::latch::{CommitOptions, Envelope, HOLD_MAX_MS};
 
 use super::splits::{OLD, Three};
 use super::*;
@@ -25,7 +25,7 @@ mod trackers;
 mod waits;
 
 const PLAIN: CommitOptions = CommitOptions {
-    turn: None,
+    latch: None,
     is_merged: false,
     is_immediate: false,
     is_draining: false,
@@ -33,8 +33,8 @@ const PLAIN: CommitOptions = CommitOptions {
 };
 const HOLD_MS: u32 = 250;
 
-fn in_turn(turn: u64) -> CommitOptions {
-    CommitOptions { turn: Some(turn), ..PLAIN }
+fn latched(latch: u64) -> CommitOptions {
+    CommitOptions { latch: Some(latch), ..PLAIN }
 }
 
 /// Each letter of `names` is a key.
@@ -46,12 +46,12 @@ fn wanted(names: &str) -> Vec<Wanted> {
     keys(names).map(|key| Wanted { key, needs_value: true }).collect()
 }
 
-fn take(turn: u64, names: &str) -> KeyRequest {
-    KeyRequest::Take { turn, hold: Hold::Millis(HOLD_MS), keys: wanted(names), selections: Vec::new() }
+fn take(latch: u64, names: &str) -> KeyRequest {
+    KeyRequest::Take { latch, hold: Hold::Millis(HOLD_MS), keys: wanted(names), selections: Vec::new() }
 }
 
-fn release(turn: u64) -> KeyRequest {
-    KeyRequest::Release { turn, key: "a".into() }
+fn release(latch: u64) -> KeyRequest {
+    KeyRequest::Release { latch, key: "a".into() }
 }
 
 fn transaction_id(seq: u64) -> TransactionId {
@@ -246,15 +246,15 @@ fn peek_and_take_wait_for_locks_and_for_expiry() {
 fn take_sees_earlier_appended_writes_and_delays_later_ones() {
     let mut leader = Leader::new();
     leader.submit(encode_whole(&leader.put(1, "a")));
-    let turn = leader.submit(encode_whole(&take(1, "a")));
+    let latch = leader.submit(encode_whole(&take(1, "a")));
     let later = [
         leader.send(&leader.put(7, "a")),
         leader.send(&leader.increment(3, "a")),
         leader.send(&prepare(1, "a")),
     ];
-    assert_eq!(leader.value(turn).unwrap(), "1");
+    assert_eq!(leader.value(latch).unwrap(), "1");
     assert!(later.iter().all(|id| leader.waits(*id)));
-    assert_eq!(leader.commit(in_turn(1), &leader.increment(4, "a")), None);
+    assert_eq!(leader.commit(latched(1), &leader.increment(4, "a")), None);
     assert!(later.iter().all(|id| leader.is_served(*id)));
     assert_eq!(leader.store().keys().get(b"a").unwrap().value, "8");
 }
@@ -263,14 +263,14 @@ fn take_sees_earlier_appended_writes_and_delays_later_ones() {
 fn take_waits_for_the_lock_of_an_inherited_prepare() {
     let mut leader = Leader::new();
     leader.inherit(&prepare(1, "a"));
-    let turn = leader.send(&take(1, "a"));
+    let latch = leader.send(&take(1, "a"));
     assert_eq!(leader.store().stats().turns_granted, 0);
     leader.send(&finish(1, "a"));
-    assert!(leader.is_served(turn));
+    assert!(leader.is_served(latch));
 }
 
 #[test]
-fn turn_does_not_delay_reads_fences_recovery_or_other_keys() {
+fn latch_does_not_delay_reads_fences_recovery_or_other_keys() {
     let mut leader = Leader::new();
     assert!(leader.serves(&take(1, "a")));
     assert!(leader.serves(&Query::Read { keys: wanted("a") }));
@@ -281,23 +281,23 @@ fn turn_does_not_delay_reads_fences_recovery_or_other_keys() {
 }
 
 #[test]
-fn no_write_is_appended_between_a_turn_and_its_lock() {
+fn no_write_is_appended_between_a_latch_and_its_lock() {
     let mut leader = Leader::new();
     leader.send(&take(1, "a"));
-    leader.submit(Envelope::encode_call(in_turn(1), &prepare(1, "a")));
+    leader.submit(Envelope::encode_call(latched(1), &prepare(1, "a")));
     let len = leader.alone.group.broadcast().len();
     let put = leader.send(&leader.put(1, "a"));
     assert_eq!(leader.alone.group.broadcast().len(), len);
-    assert_eq!(leader.commit(in_turn(1), &prepare(1, "a")), None, "a repeated Prepare passes the waiters");
+    assert_eq!(leader.commit(latched(1), &prepare(1, "a")), None, "a repeated Prepare passes the waiters");
     leader.send(&finish(1, "a"));
     assert!(leader.is_served(put));
 }
 
 #[test]
-fn a_renewal_extends_a_turn_and_adds_keys_to_it() {
+fn a_renewal_extends_a_latch_and_adds_keys_to_it() {
     let mut leader = Leader::new();
     let renew = |names| KeyRequest::Take {
-        turn: 1,
+        latch: 1,
         hold: Hold::Renewable,
         keys: wanted(names),
         selections: Vec::new(),
@@ -317,7 +317,7 @@ fn silent_holder_times_out_while_the_partition_clock_is_zero() {
     for (hold_ms, lasts) in [(237, 237), (u32::MAX, HOLD_MAX_MS)] {
         let mut leader = Leader::new();
         let message = KeyRequest::Take {
-            turn: 1,
+            latch: 1,
             hold: Hold::Millis(hold_ms),
             keys: wanted("a"),
             selections: Vec::new(),
@@ -325,11 +325,11 @@ fn silent_holder_times_out_while_the_partition_clock_is_zero() {
         leader.send(&message);
         leader.send(&take(2, "a"));
         leader.pass(lasts - 1);
-        assert!(leader.serves(&message), "a duplicate is answered, but does not extend the turn");
+        assert!(leader.serves(&message), "a duplicate is answered, but does not extend the latch");
         let put = leader.send(&leader.put(1, "a"));
         assert!(leader.waits(put));
         leader.pass(1);
-        assert!(leader.is_served(put), "the second Take was not retried, so it gets no turn");
+        assert!(leader.is_served(put), "the second Take was not retried, so it gets no latch");
         let stats = leader.store().stats();
         assert_eq!((leader.store().clock(), stats.turns_granted, stats.turns_timed_out), (0, 1, 1));
         leader.pass(10_000);
@@ -344,15 +344,15 @@ fn duplicate_and_late_takes_reserve_nothing() {
     let cancelled = [leader.send(&take(2, "a")), leader.send(&take(2, "a"))];
     assert!(leader.serves(&release(2)) && leader.serves(&release(3)));
     assert!(cancelled.iter().all(|id| leader.refusal(*id) == Some(Refusal::Overloaded)));
-    assert_eq!(leader.commit(in_turn(1), &leader.increment(9, "a")), None);
-    for turn in 1..=3 {
-        assert!(leader.serves(&take(turn, "a")));
-        assert!(leader.serves(&leader.put(turn, "a")));
+    assert_eq!(leader.commit(latched(1), &leader.increment(9, "a")), None);
+    for latch in 1..=3 {
+        assert!(leader.serves(&take(latch, "a")));
+        assert!(leader.serves(&leader.put(latch, "a")));
     }
 }
 
 #[test]
-fn role_change_drops_turns_and_refuses_each_waiter_once() {
+fn role_change_drops_latches_and_refuses_each_waiter_once() {
     let mut leader = Leader::new();
     leader.send(&take(1, "a"));
     let waiters = [leader.send(&leader.put(1, "a")), leader.submit(encode_whole(&take(2, "a")))];
@@ -367,7 +367,7 @@ fn role_change_drops_turns_and_refuses_each_waiter_once() {
 }
 
 #[test]
-fn turn_requests_for_another_groups_key_are_refused() {
+fn latch_requests_for_another_groups_key_are_refused() {
     let refused = Outcome::Refused(Refusal::WrongGroup { slot: slot_of(b"a"), epoch: Epoch(5) });
     for message in [
         KeyRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() },

@@ -69,8 +69,8 @@ fn immediate_execute_is_refused_for_good_if_it_would_wait_or_find_a_version_chan
     for (key, expected) in [("a", Some(Refusal::Declined(Decline::Contended))), ("b", None)] {
         let others = |leader: &Leader| {
             let write = encode_whole(&leader.put(1, key));
-            let [lock, turn] = [encode_whole(&prepare(1, key)), encode_whole(&take(1, key))];
-            [(write.clone(), false), (write, true), (lock, true), (turn, true)]
+            let [lock, latch] = [encode_whole(&prepare(1, key)), encode_whole(&take(1, key))];
+            [(write.clone(), false), (write, true), (lock, true), (latch, true)]
         };
         for (other, is_applied) in others(&Leader::new()) {
             let mut leader = Leader::new();
@@ -87,20 +87,20 @@ fn immediate_execute_is_refused_for_good_if_it_would_wait_or_find_a_version_chan
 }
 
 #[test]
-fn immediate_call_is_refused_during_another_turn_but_not_during_its_own() {
+fn immediate_call_is_refused_under_another_latch_but_not_under_its_own() {
     let mut leader = Leader::new();
     leader.send(&take(1, "a"));
     leader.send(&take(2, "a"));
     assert_eq!(leader.commit(IMMEDIATE, &prepare(1, "a")), Some(Refusal::Overloaded));
-    assert_eq!(leader.commit(CommitOptions { turn: Some(1), ..IMMEDIATE }, &prepare(2, "a")), None);
+    assert_eq!(leader.commit(CommitOptions { latch: Some(1), ..IMMEDIATE }, &prepare(2, "a")), None);
 }
 
 #[test]
-fn commit_that_a_full_store_refuses_ends_its_turn() {
+fn commit_that_a_full_store_refuses_ends_its_latch() {
     let mut leader = Leader::new();
     leader.alone.group.set_headroom(Some(Headroom::EXHAUSTED));
     assert!(leader.serves(&take(1, "a")));
-    assert_eq!(leader.commit(in_turn(1), &leader.increment(1, "a")), Some(Refusal::Full));
+    assert_eq!(leader.commit(latched(1), &leader.increment(1, "a")), Some(Refusal::Full));
     assert!(leader.serves(&take(2, "a")));
 }
 
@@ -141,14 +141,14 @@ fn envelope_around_anything_but_prepare_or_execute_is_malformed() {
         Bytes::new(),
     ];
     for content in contents {
-        let id = leader.submit(Envelope::wrap(in_turn(1), &content));
+        let id = leader.submit(Envelope::wrap(latched(1), &content));
         leader.settle();
         assert_eq!(leader.refusal(id), Some(Refusal::Malformed));
     }
 }
 
 #[test]
-fn turn_requests_and_wrapped_calls_need_the_rights_of_what_they_do() {
+fn latch_requests_and_wrapped_calls_need_the_rights_of_what_they_do() {
     let cases = [
         (
             encode_whole(&KeyRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() }),

@@ -1,4 +1,4 @@
-//! A leader's queue of the writers that hold or wait for keys (docs/internals/partitions.md#turns).
+//! A leader's queue of the writers that hold or wait for keys (docs/internals/partitions.md#latches).
 //!
 //! The queue only delays requests, and safety depends on it only for [scopes]. A request gets all its keys and scopes in
 //! a partition at once, and waits only for holders and earlier arrivals. Waiting therefore cannot deadlock while clients
@@ -46,7 +46,7 @@ const BYTES_MAX: usize = 32 << 20;
 const LOCK_AGE_PERIOD: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct Latches {
     places: BTreeMap<Rank, Place>,
     ranks: BTreeMap<WriterId, Rank>,
     reservations: Reservations,
@@ -73,12 +73,12 @@ pub(super) fn resubmit(cx: &mut Context<'_>, reply_to: ReplyTo, id: u64, command
     cx.sink.push_back(Out::Retry { reply_to, request });
 }
 
-/// The answer to a request about a turn on scopes, which has lasted since this log index or has ended.
+/// The answer to a request about a latch on scopes, which has lasted since this log index or has ended.
 pub(super) fn scope_reply(granted_at: Option<LogIndex>) -> Outcome {
     granted_at.map_or(Response::Ended, Response::Held).into()
 }
 
-impl Turns {
+impl Latches {
     pub(super) fn has_places(&self) -> bool {
         !self.places.is_empty()
     }
@@ -92,7 +92,7 @@ impl Turns {
         self.deadline
     }
 
-    /// Drops all turns and places, and returns the unanswered attempts.
+    /// Drops all latches and places, and returns the unanswered attempts.
     pub(super) fn into_attempts(self) -> impl Iterator<Item = Attempt> {
         self.places.into_values().filter_map(|place| place.attempt)
     }
@@ -111,7 +111,7 @@ impl Turns {
         self.reservations.blocks(key, (now, self.next_serial))
     }
 
-    /// Whether a turn holds a scope with this key.
+    /// Whether a latch holds a scope with this key.
     pub(super) fn holds_scope_of(&self, key: &[u8]) -> bool {
         self.reservations.scopes.holds(key)
     }
@@ -120,25 +120,25 @@ impl Turns {
         self.reservations.scopes.has_flush()
     }
 
-    /// The log index since which a turn has held its scopes.
-    pub(super) fn granted_at(&self, turn: u64) -> Option<LogIndex> {
-        self.place(WriterId::Turn(turn))?.granted_at
+    /// The log index since which a latch has held its scopes.
+    pub(super) fn granted_at(&self, latch: u64) -> Option<LogIndex> {
+        self.place(WriterId::Latch(latch))?.granted_at
     }
 
     /// Whether a request that arrived at `received` must leave a key to another request. A commit has the rank of its
-    /// `turn`.
+    /// `latch`.
     pub(super) fn blocks(
         &self,
         store: &Store,
         writer: &Writer,
-        turn: Option<u64>,
+        latch: Option<u64>,
         received: Instant,
     ) -> bool {
-        let known = turn
-            .and_then(|turn| self.ranks.get(&WriterId::Turn(turn)))
+        let known = latch
+            .and_then(|latch| self.ranks.get(&WriterId::Latch(latch)))
             .or_else(|| self.ranks.get(&writer.id));
         let rank = known.copied().unwrap_or((received, self.next_serial));
-        self.reservations.scopes.blocks(store, writer, rank, turn.is_some())
+        self.reservations.scopes.blocks(store, writer, rank, latch.is_some())
             || !writer.ignores_reservations()
                 && writer
                     .keys
@@ -147,7 +147,7 @@ impl Turns {
     }
 
     /// Adds a place unless the queue is full. A blocked request may fill only half of the queue, so that the waiters
-    /// for one stuck key cannot prevent turns on other keys.
+    /// for one stuck key cannot prevent latches on other keys.
     fn insert(&mut self, writer: Writer, received: Instant, bytes: usize, is_blocked: bool) -> Option<Rank> {
         let bytes = bytes + writer.bytes();
         let divisor = if is_blocked { 2 } else { 1 };
@@ -256,23 +256,24 @@ impl Turns {
         }
     }
 
-    /// Whether a `Take` may still reserve these keys. A turn is granted once, for the keys that it first named.
-    pub(super) fn may_take(&self, turn: u64, keys: &[Wanted]) -> bool {
+    /// Whether a `Take` may still reserve these keys. A latch is granted once, for the keys that it first named.
+    pub(super) fn may_take(&self, latch: u64, keys: &[Wanted]) -> bool {
         let is_pending = |place: &Place| {
             !matches!(place.state, State::Granted { .. })
                 && place.writer.keys.iter().eq(keys.iter().map(|wanted| &wanted.key))
         };
-        !self.ended.contains(WriterId::Turn(turn)) && self.place(WriterId::Turn(turn)).is_none_or(is_pending)
+        !self.ended.contains(WriterId::Latch(latch))
+            && self.place(WriterId::Latch(latch)).is_none_or(is_pending)
     }
 
-    /// Queues a `Take`. Its read round runs while it waits, so that passing a turn on costs no round trip.
-    pub(super) fn take(&mut self, cx: &mut Context<'_>, reads: &mut Reads, turn: u64, attempt: Attempt) {
-        mutate!(cx.replica, RetryLosesPlace => self.remove(cx, WriterId::Turn(turn)));
+    /// Queues a `Take`. Its read round runs while it waits, so that handing a latch over costs no round trip.
+    pub(super) fn take(&mut self, cx: &mut Context<'_>, reads: &mut Reads, latch: u64, attempt: Attempt) {
+        mutate!(cx.replica, RetryLosesPlace => self.remove(cx, WriterId::Latch(latch)));
         let (Work::Take { keys, .. }, Some(store)) = (&attempt.work, cx.replica.store()) else {
             return attempt.refuse(cx);
         };
-        let writer = Writer::of_keys(WriterId::Turn(turn), keys.iter().map(|wanted| wanted.key.clone()));
-        let read = Read { reply_to: attempt.reply_to, id: attempt.id, target: Target::Turn(turn) };
+        let writer = Writer::of_keys(WriterId::Latch(latch), keys.iter().map(|wanted| wanted.key.clone()));
+        let read = Read { reply_to: attempt.reply_to, id: attempt.id, target: Target::Latch(latch) };
         if self.place(writer.id).is_none() && reads.push(read).is_err() {
             return attempt.refuse(cx);
         }
@@ -282,21 +283,27 @@ impl Turns {
     }
 
     /// Queues a request for scopes, unless it repeats one that was granted or released.
-    pub(super) fn take_scopes(&mut self, cx: &mut Context<'_>, turn: u64, writer: &Writer, attempt: Attempt) {
+    pub(super) fn take_scopes(
+        &mut self,
+        cx: &mut Context<'_>,
+        latch: u64,
+        writer: &Writer,
+        attempt: Attempt,
+    ) {
         let is_granted =
             self.place(writer.id).is_some_and(|place| matches!(place.state, State::Granted { .. }));
         if is_granted || self.ended.contains(writer.id) {
-            return cx.reply(attempt.reply_to, attempt.id, scope_reply(self.granted_at(turn)));
+            return cx.reply(attempt.reply_to, attempt.id, scope_reply(self.granted_at(latch)));
         }
         self.enqueue(cx, writer, attempt, !self.reservations.scopes.is_empty());
-        // The grant returns no data, and the turn's check confirms the leader.
-        self.confirm(turn);
+        // The grant returns no data, and the latch's check confirms the leader.
+        self.confirm(latch);
     }
 
-    /// Extends a granted renewable turn, and adds keys to it. They are added without waiting, since a request that waits
-    /// for the turn may already have reserved one of them.
-    pub(super) fn renew(&mut self, now: Instant, turn: u64, keys: &[Wanted]) {
-        if let Some(&rank) = self.ranks.get(&WriterId::Turn(turn))
+    /// Extends a granted renewable latch, and adds keys to it. They are added without waiting, since a request that
+    /// waits for the latch may already have reserved one of them.
+    pub(super) fn renew(&mut self, now: Instant, latch: u64, keys: &[Wanted]) {
+        if let Some(&rank) = self.ranks.get(&WriterId::Latch(latch))
             && self.places.get_mut(&rank).is_some_and(|place| place.renew(now))
         {
             self.reservations.add(rank, keys.iter().map(|wanted| &wanted.key));
@@ -309,18 +316,19 @@ impl Turns {
     }
 
     /// Notes that the read round of a `Take` has confirmed this leader.
-    pub(super) fn confirm(&mut self, turn: u64) {
-        if let Some(place) = self.ranks.get(&WriterId::Turn(turn)).and_then(|rank| self.places.get_mut(rank))
+    pub(super) fn confirm(&mut self, latch: u64) {
+        if let Some(place) =
+            self.ranks.get(&WriterId::Latch(latch)).and_then(|rank| self.places.get_mut(rank))
         {
             place.is_confirmed = true;
             self.checked = None;
         }
     }
 
-    /// Ends a turn, even if its `Take` is still waiting or has not arrived yet.
-    pub(super) fn end_turn(&mut self, cx: &mut Context<'_>, turn: u64) {
-        self.remove(cx, WriterId::Turn(turn));
-        self.ended.insert(cx.now, WriterId::Turn(turn));
+    /// Ends a latch, even if its `Take` is still waiting or has not arrived yet.
+    pub(super) fn end_latch(&mut self, cx: &mut Context<'_>, latch: u64) {
+        self.remove(cx, WriterId::Latch(latch));
+        self.ended.insert(cx.now, WriterId::Latch(latch));
         self.checked = None;
     }
 
@@ -331,11 +339,11 @@ impl Turns {
             return;
         }
         self.expire(cx, applied);
-        self.end_spent_turns(cx);
+        self.end_spent_latches(cx);
         self.review_reservations(cx, applied);
         self.review_scopes(cx);
         self.resume_commands(cx);
-        self.grant_turns(cx, blocked, waiting);
+        self.grant_latches(cx, blocked, waiting);
         for place in self.places.values_mut() {
             if place.attempt_deadline().is_some_and(|at| at <= cx.now)
                 && let Some(attempt) = place.detach(cx.now)
@@ -361,9 +369,9 @@ impl Turns {
         }
     }
 
-    /// Ends the renewable turns on keys with hidden rows. The holder that has cut them would keep its turn until they are
-    /// freed, and any other holder cannot commit before then. Each may take its turn again.
-    fn end_spent_turns(&mut self, cx: &mut Context<'_>) {
+    /// Ends the renewable latches on keys with hidden rows. The holder that has cut them would keep its latch until they
+    /// are freed, and any other holder cannot commit before then. Each may take its latch again.
+    fn end_spent_latches(&mut self, cx: &mut Context<'_>) {
         let Some(collections) = cx.replica.store().map(Store::collections) else { return };
         let is_spent = |place: &&Place| {
             place.renewable_until.is_some() && place.writer.keys.iter().any(|key| collections.is_hiding(key))
@@ -392,7 +400,7 @@ impl Turns {
     /// Finds out which locks and reserved keys the requests for scopes are waiting for.
     fn review_scopes(&mut self, cx: &Context<'_>) {
         let Some(store) = cx.replica.store().filter(|_| !self.reservations.scopes.is_empty()) else { return };
-        self.reservations.scopes.has_turn_on_keys = self
+        self.reservations.scopes.has_latch_on_keys = self
             .places
             .values()
             .any(|place| place.renewable_until.is_some() && place.writer.scopes.is_empty());
@@ -403,8 +411,8 @@ impl Turns {
             let Place { writer, state, .. } = &self.places[&rank];
             let has_key =
                 |other: &Place| other.keys_ahead_of(rank).iter().any(|key| covers(&writer.scopes, key));
-            // A flush takes only an instant, so it may pass reserved keys. A turn behind another one need not search.
-            let is_behind_keys = matches!((writer.id, state), (WriterId::Turn(_), State::Waiting))
+            // A flush takes only an instant, so it may pass reserved keys. A latch behind another one need not search.
+            let is_behind_keys = matches!((writer.id, state), (WriterId::Latch(_), State::Waiting))
                 && !self.reservations.scopes.blocks(store, writer, rank, false)
                 && self.places.values().any(has_key);
             let Some(place) = self.places.get_mut(&rank) else { continue };
@@ -417,7 +425,7 @@ impl Turns {
     fn resume_commands(&mut self, cx: &mut Context<'_>) {
         for place in self.places.values_mut() {
             if place.state == State::Waiting
-                && !matches!(place.writer.id, WriterId::Turn(_))
+                && !matches!(place.writer.id, WriterId::Latch(_))
                 && cx.replica.store().is_some_and(|store| !place.is_blocked(store, &self.reservations))
                 && let Some(Attempt { reply_to, id, work: Work::Command(command) }) = place.detach(cx.now)
             {
@@ -428,13 +436,13 @@ impl Turns {
                 }
             }
         }
-        // Turns and new arrivals must still wait until the resubmitted writes are in the log.
+        // Latches and new arrivals must still wait until the resubmitted writes are in the log.
         self.places.values_mut().for_each(|place| place.update_reservation(cx.now, &mut self.reservations));
     }
 
-    fn grant_turns(&mut self, cx: &mut Context<'_>, blocked: &mut Blocked, waiting: &mut Waiting) {
+    fn grant_latches(&mut self, cx: &mut Context<'_>, blocked: &mut Blocked, waiting: &mut Waiting) {
         let applied = cx.replica.broadcast.applied();
-        for place in self.places.values_mut().filter(|place| matches!(place.writer.id, WriterId::Turn(_))) {
+        for place in self.places.values_mut().filter(|place| matches!(place.writer.id, WriterId::Latch(_))) {
             let Machine::Data(store) = &mut cx.replica.machine else { return };
             if place.state == State::Waiting && !place.is_blocked(store, &self.reservations) {
                 place.state = State::Draining { end: cx.replica.broadcast.len() };

@@ -20,7 +20,7 @@ pub(super) type Rank = (Instant, u64);
 /// The identity of a request, which all its attempts share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum WriterId {
-    Turn(u64),
+    Latch(u64),
     Prepare(TransactionId),
     /// A plain write or an `Execute`, with its sequence number.
     Write(SessionId, u64),
@@ -43,8 +43,8 @@ impl Writer {
         Self { id, keys: keys.into_iter().collect(), scopes: Vec::new() }
     }
 
-    pub(in crate::group) fn of_turn(turn: u64, keys: Vec<Bytes>, scopes: Vec<Scope>) -> Self {
-        Self { id: WriterId::Turn(turn), keys: keys.into(), scopes }
+    pub(in crate::group) fn of_latch(latch: u64, keys: Vec<Bytes>, scopes: Vec<Scope>) -> Self {
+        Self { id: WriterId::Latch(latch), keys: keys.into(), scopes }
     }
 
     /// Decodes a plain write, an `Execute`, a `Prepare`, a `Stage` or a flush. Other commands never wait.
@@ -91,7 +91,7 @@ impl Writer {
     }
 
     /// Whether the request takes unlocked keys whoever has reserved them. A `Stage` must, since the reservation may be
-    /// its own client's turn.
+    /// its own client's latch.
     pub(super) const fn ignores_reservations(&self) -> bool {
         matches!(self.id, WriterId::Stage(..))
     }
@@ -121,7 +121,7 @@ impl Writer {
             WriterId::Stage(commit, _) => {
                 store.large_commits().holder_of(key).is_some_and(|id| id.session == commit)
             }
-            WriterId::Turn(_) | WriterId::Write(..) | WriterId::Flush(..) => false,
+            WriterId::Latch(_) | WriterId::Write(..) | WriterId::Flush(..) => false,
         }
     }
 }
