@@ -165,7 +165,7 @@ pub struct KeyState {
     pub token: Option<u64>,
 }
 
-/// The result of an attempt's latest evaluation. It counts only if the attempt's job succeeds.
+/// The result of an attempt's latest evaluation. It counts only if the attempt's optimistic transaction succeeds.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Findings {
     /// The reply, unless the client must wait.
@@ -185,7 +185,8 @@ pub struct Findings {
 pub struct Progress {
     /// Whether further evaluations must have no effect.
     pub is_cancelled: bool,
-    /// The findings outlive the job, so a commit of unknown outcome can still be answered once it is resolved.
+    /// The findings outlive the optimistic transaction, so a commit of unknown outcome can still be answered once it is
+    /// resolved.
     pub findings: Findings,
 }
 
@@ -286,7 +287,7 @@ impl Internal for Attempt {
                 findings.last_ids.push(metadata.unwrap_or_default().last_id.to_string());
             }
         }
-        // The job counts this copy of the reply towards its memory limit.
+        // The optimistic transaction counts this copy of the reply towards its memory limit.
         Ok(findings.reply.clone().unwrap_or(Reply::Nil))
     }
 

@@ -1,9 +1,9 @@
 //! The write buffer: a private, partial copy of the store, on which commands are evaluated.
 //!
-//! A job reads the heads of its keys, and the rows that each command's definition predicts. Whatever else a command asks
-//! for is a *miss*. The job reads all misses together, and evaluates its commands again in another *pass*. Rows that were
-//! read at different times are consistent if the collection's version is the same. If the version has changed, the job
-//! takes a latch. The commit tests only versions.
+//! An optimistic transaction reads the heads of its keys, and the rows that each command's definition predicts. Whatever
+//! else a command asks for is a *miss*. The transaction reads all misses together, and evaluates its commands again in
+//! another *pass*. Rows that were read at different times are consistent if the collection's version is the same. If the
+//! version has changed, the transaction takes a latch. The commit tests only versions.
 //!
 //! A command assumes that a missed row is absent, and its result is kept if the read confirms that. A missed rank or
 //! range interrupts its command. Commands that miss the same range are probably pops, so each of them extends the read,

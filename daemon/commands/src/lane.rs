@@ -45,7 +45,7 @@ pub struct Policy {
     pub commits_in_parts: bool,
     /// The timeout applies to each request, and not to the whole unit.
     pub times_each_request: bool,
-    /// A job has an interpreter to itself, and its scripts have fixed limits of seconds.
+    /// An optimistic transaction has an interpreter to itself, and its scripts have fixed limits of seconds.
     pub runs_long_scripts: bool,
 }
 

@@ -29,8 +29,8 @@ pub const PASSWORDS_WAITING_MAX: usize = 64;
 pub const RESULT_BYTES_MAX: usize = 16 << 20;
 /// Bytes that one connection may buffer in each direction. Clients write a whole pipeline before they read.
 pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
-/// The most bytes in the jobs of the ordinary lane. Beyond that, large ones move to the bulk lane.
-pub const JOB_BYTES_MAX: usize = 256 << 20;
+/// The most bytes in the optimistic transactions of the ordinary lane. Beyond that, large ones move to the bulk lane.
+pub const TXN_BYTES_MAX: usize = 256 << 20;
 /// The limit on keys per command, transaction or script, and on watches per connection.
 pub const KEYS_MAX: usize = haystack_wire::message::data::KEYS_MAX;
 /// The most bytes in the blocked commands of one daemon.
@@ -240,7 +240,7 @@ impl Bulk {
         }
     }
 
-    /// The memory that a job reserves for the answer to a read.
+    /// The memory that an optimistic transaction reserves for the answer to a read.
     pub fn answer_bytes(&self, value_limit: usize) -> usize {
         (self.memory_bytes / 128).clamp(value_limit.min(64 << 20), 64 << 20)
     }

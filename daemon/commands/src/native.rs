@@ -1,7 +1,8 @@
 //! A command in the terms of a native transaction: a condition, a change to each key, and what to reply.
 //!
-//! The replicas can evaluate that transaction, so contention never makes it fail. A job or a script evaluates the same
-//! description on its write buffer. Both ways yield what the keys held, from which [`Native::reply`] makes the reply.
+//! The replicas can evaluate that transaction, so contention never makes it fail. An optimistic transaction or a script
+//! evaluates the same description on its write buffer. Both ways yield what the keys held, from which [`Native::reply`]
+//! makes the reply.
 
 use std::slice;
 use std::sync::Arc;
@@ -106,7 +107,7 @@ pub enum Plan {
     Unconditional,
     /// A transaction with conditions.
     Conditional,
-    /// The command must read before it can write, so it runs as an optimistic job.
+    /// The command must read before it can write, so it runs as an optimistic transaction.
     Optimistic,
 }
 

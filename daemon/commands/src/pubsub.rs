@@ -5,13 +5,13 @@
 //! slot. A mailbox is thus always in the partition that decides the transaction, and takes no lock, latch or condition.
 //!
 //! `PUBLISH` needs no read, so it runs as a native transaction, also together with other such commands. Single short
-//! messages queue for their mailbox within a gateway, and then share a commit. In a job, messages collect in the write
-//! buffer's outbox (`buffer/outbox.rs`). The outbox guesses that a channel has no receivers, and the job repeats its
-//! pass with the real count if that was wrong.
+//! messages queue for their mailbox within a gateway, and then share a commit. In an optimistic transaction, messages
+//! collect in the write buffer's outbox (`buffer/outbox.rs`). The outbox guesses that a channel has no receivers, and
+//! the transaction repeats its pass with the real count if that was wrong.
 //!
 //! While keyspace notifications are on, a write remains a native transaction if it causes none, or if they follow from
-//! the command alone and go to the partition of its keys. Any other write runs in a job, which finds its notifications
-//! and puts them into the outbox.
+//! the command alone and go to the partition of its keys. Any other write runs in an optimistic transaction, which
+//! finds its notifications and puts them into the outbox.
 
 use std::sync::LazyLock;
 

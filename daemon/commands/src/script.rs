@@ -234,7 +234,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// An empty batch whose job has reserved the memory of its interpreter.
+    /// An empty batch whose optimistic transaction has reserved the memory of its interpreter.
     pub fn within(allowance: Allowance) -> Self {
         Self { allowance: Some(allowance), ..Self::default() }
     }
@@ -279,7 +279,7 @@ impl Batch {
         self.bytes += undeclared.map(|key| part.borrow_key(buffer, key)).sum::<usize>();
         self.bytes += part.borrow_listings(buffer);
         if buffer.limits.policy().runs_long_scripts {
-            // The scripts of other jobs must not wait for these.
+            // The scripts of other optimistic transactions must not wait for these.
             self.bytes = self.bytes.max(BATCH_BYTES_MAX);
         }
         let count = added.len();

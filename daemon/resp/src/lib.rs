@@ -13,7 +13,7 @@
 //!
 //! # Where to start
 //!
-//! `connections/gateway.rs` is the interface to the driver. `execution/job.rs` shows how commands run.
+//! `connections/gateway.rs` is the interface to the driver. `execution/optimistic.rs` shows how commands run.
 //!
 //! # Terms
 //!
@@ -25,10 +25,10 @@
 //! | Early unit | A unit that starts before the previous one of its connection has its reply |
 //! | Executor | The part of a gateway that runs units |
 //! | Gateway | The state machine that turns Redis commands into requests of the native client. Each Redis thread has one |
-//! | Job | The optimistic execution of a batch of units: read, evaluate, then commit or validate |
+//! | Optimistic transaction | The execution of a batch of units: read, evaluate, then commit or validate. Names say `Txn` |
 //! | Lane | Where a unit runs: in the *ordinary lane* of the gateways with connections, or in the *bulk lane*, a further gateway for large units |
-//! | Write buffer | A job's private copy of some keys and rows, on which it evaluates commands (`daemon/commands`) |
-//! | Queue job | An application's task in a queue. The guides say *job* |
+//! | Write buffer | An optimistic transaction's private copy of some keys and rows, on which it evaluates commands (`daemon/commands`) |
+//! | Job | An application's task in a queue |
 //! | Unit | Commands of one connection that take effect together: one command, a transaction, a script or a part of a pipeline |
 
 mod cache;

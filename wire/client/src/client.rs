@@ -235,7 +235,7 @@ impl Client {
     pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
         self.servers.endpoint.handle_datagram(now, from, datagram);
         self.handle_events(now);
-        self.advance_jobs(now);
+        self.advance_oversized(now);
         self.start_deferred(now);
     }
 
@@ -258,7 +258,7 @@ impl Client {
         while let Some(key) = self.ops.pop_due(now) {
             self.wake(now, key);
         }
-        self.advance_jobs(now);
+        self.advance_oversized(now);
         let (downloads, mut io) = self.downloads();
         downloads.request_pieces(&mut io);
         self.start_deferred(now);
@@ -329,7 +329,7 @@ impl Client {
     pub fn set_keys(&mut self, now: Instant, keys: KeyRing) -> Result<(), SealError> {
         self.servers.endpoint.set_keys(now, keys)?;
         self.handle_events(now);
-        self.advance_jobs(now);
+        self.advance_oversized(now);
         Ok(())
     }
 

@@ -51,14 +51,14 @@ pub(super) struct Oversized {
     /// The size of the parts of large commits.
     pub(super) part_size: PartSize,
     /// By the ID that the caller knows.
-    jobs: BTreeMap<OpId, Job>,
-    /// The requests in flight, each with its job and the positions of the keys that it reads.
+    txns: BTreeMap<OpId, Txn>,
+    /// The requests in flight, each with its transaction and the positions of the keys that it reads.
     requests: BTreeMap<OpId, (OpId, Range<usize>)>,
     ended: VecDeque<Completion>,
 }
 
 impl Oversized {
-    /// Begins the job for an operation that is counted against the limits, with its size in `bytes`.
+    /// Begins the transaction for an operation that is counted against the limits, with its size in `bytes`.
     pub(super) fn start(
         &mut self,
         now: Instant,
@@ -72,21 +72,21 @@ impl Oversized {
         let mut keys = if is_blind { Vec::new() } else { distinct_keys(&transaction) };
         keys.sort_by_cached_key(|wanted| slot_of(&wanted.key));
         let timeout = deadline.saturating_since(now);
-        self.jobs.insert(
+        self.txns.insert(
             id,
-            Job { transaction, is_plain, keys, bytes, timeout, deadline, current: Try::default() },
+            Txn { transaction, is_plain, keys, bytes, timeout, deadline, current: Try::default() },
         );
     }
 
     /// The transaction that repeats a compare-and-swap after it has failed on a value that its reply could not hold.
     pub(super) fn comparison_for(&self, op: &Op) -> Option<Transaction> {
         let Work::Request(Request::Write(write @ Write::Cas { .. })) = &op.work else { return None };
-        // The job writes under other sequence numbers, so no attempt of the original may still apply.
+        // The transaction writes under other sequence numbers, so no attempt of the original may still apply.
         (self.is_allowed && !op.may_be_appended())
             .then(|| Transaction::of_write(write.clone(), Expiry::Never))
     }
 
-    /// Delivers a completion to the job that has sent the request, or else to the caller.
+    /// Delivers a completion to the transaction that has sent the request, or else to the caller.
     #[inline]
     pub(super) fn hand_back(&mut self, completion: Completion, bytes: usize, ledger: &mut Ledger) {
         if self.requests.is_empty() || !self.requests.contains_key(&completion.op) {
@@ -101,18 +101,18 @@ impl Oversized {
         !self.ended.is_empty()
     }
 
-    /// Passes a completed request to its job, and returns the job if it goes on.
+    /// Passes a completed request to its transaction, and returns the transaction if it goes on.
     #[cold]
     pub(super) fn advance(&mut self, ledger: &mut Ledger) -> Option<OpId> {
         let completion = self.ended.pop_front()?;
         let (id, range) = self.requests.remove(&completion.op)?;
-        match self.jobs.get_mut(&id)?.handle(completion, range) {
+        match self.txns.get_mut(&id)?.handle(completion, range) {
             Some(answer) => self.end(id, Ok(answer), ledger),
             None => Some(id),
         }
     }
 
-    /// Adds a job's next request to the table. Returns `None` if the job waits or has ended.
+    /// Adds a transaction's next request to the table. Returns `None` if the transaction waits or has ended.
     pub(super) fn next_request(
         &mut self,
         now: Instant,
@@ -121,54 +121,54 @@ impl Oversized {
         ops: &mut Ops,
         ledger: &mut Ledger,
     ) -> Option<Key> {
-        let job = self.jobs.get_mut(&id)?;
-        let (work, range) = match job.next(now, map) {
+        let txn = self.txns.get_mut(&id)?;
+        let (work, range) = match txn.next(now, map) {
             Next::Wait => return None,
             Next::End(outcome) => return self.end(id, outcome, ledger),
             Next::Read(range) => (
-                Work::Request(Request::Query(Query::Observe { keys: job.keys[range.clone()].to_vec() })),
+                Work::Request(Request::Query(Query::Observe { keys: txn.keys[range.clone()].to_vec() })),
                 range,
             ),
-            Next::Commit(commit) => match Run::new(commit, self.part_size, job.timeout) {
+            Next::Commit(commit) => match Run::new(commit, self.part_size, txn.timeout) {
                 Ok(run) => (Work::Large(Box::new(run)), 0..0),
                 Err(error) => return self.end(id, Err(error), ledger),
             },
         };
-        job.current.in_flight += 1;
-        let mut op = Op::unrouted(work, now + job.timeout, None);
-        // The job has been counted against the limits.
+        txn.current.in_flight += 1;
+        let mut op = Op::unrouted(work, now + txn.timeout, None);
+        // The transaction has been counted against the limits.
         op.bytes = 0;
         let key = ops.insert(op);
         self.requests.insert(key.id(), (id, range));
         Some(key)
     }
 
-    /// Completes a job. Always returns `None`.
+    /// Completes a transaction. Always returns `None`.
     fn end<T>(&mut self, op: OpId, outcome: Result<Answer, Error>, ledger: &mut Ledger) -> Option<T> {
-        let Job { is_plain, bytes, current: Try { group, session, .. }, .. } = self.jobs.remove(&op)?;
+        let Txn { is_plain, bytes, current: Try { group, session, .. }, .. } = self.txns.remove(&op)?;
         let group = group.unwrap_or(GroupId::DIRECTORY);
         let outcome = if is_plain { outcome.and_then(plain_answer) } else { outcome };
         ledger.complete(Completion { op, outcome, attempts: 1, group, session }, bytes);
         None
     }
 
-    /// Keeps a job from sending further requests, and returns those in flight.
+    /// Keeps a transaction from sending further requests, and returns those in flight.
     pub(super) fn give_up(&mut self, now: Instant, id: OpId) -> Vec<OpId> {
-        let Some(job) = self.jobs.get_mut(&id) else { return Vec::new() };
-        job.deadline = now;
-        job.timeout = Duration::ZERO;
-        self.requests.iter().filter(|(_, (job, _))| *job == id).map(|(request, _)| *request).collect()
+        let Some(txn) = self.txns.get_mut(&id) else { return Vec::new() };
+        txn.deadline = now;
+        txn.timeout = Duration::ZERO;
+        self.requests.iter().filter(|(_, (txn, _))| *txn == id).map(|(request, _)| *request).collect()
     }
 }
 
 #[derive(Debug)]
-struct Job {
+struct Txn {
     transaction: Transaction,
     /// Whether the caller has submitted a [`Request::Write`], which is not answered like a transaction.
     is_plain: bool,
     /// The keys to read, in the order of their slots.
     keys: Vec<Wanted>,
-    /// The job's share of the client's limit on bytes.
+    /// The transaction's share of the client's limit on bytes.
     bytes: usize,
     /// The time for each request.
     timeout: Duration,
@@ -203,7 +203,7 @@ enum Next {
     End(Result<Answer, Error>),
 }
 
-impl Job {
+impl Txn {
     fn next(&mut self, now: Instant, map: Option<&PartitionMap>) -> Next {
         let current = &mut self.current;
         let is_reading =
@@ -255,7 +255,7 @@ impl Job {
         Next::Commit(LargeCommit { transaction, ..LargeCommit::default() })
     }
 
-    /// Handles a request's completion. Returns the job's outcome if its commit has been applied.
+    /// Handles a request's completion. Returns the transaction's outcome if its commit has been applied.
     fn handle(&mut self, completion: Completion, range: Range<usize>) -> Option<Answer> {
         let current = &mut self.current;
         current.in_flight -= 1;
@@ -288,7 +288,7 @@ impl Job {
 }
 
 impl Try {
-    /// Stores the answer to a read of `wanted`. The error is the job's outcome.
+    /// Stores the answer to a read of `wanted`. The error is the transaction's outcome.
     fn store(
         &mut self,
         wanted: &[Wanted],

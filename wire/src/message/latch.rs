@@ -44,7 +44,7 @@ struct Header {
 }
 
 /// Asks a leader to decline a call unless some of its keys have been absent ever since a read
-/// (daemon/resp/src/execution/job/commit.rs).
+/// (daemon/resp/src/execution/optimistic/commit.rs).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Guard {
     /// No entry at or after this index may have set the keys.

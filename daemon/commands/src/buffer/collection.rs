@@ -281,7 +281,7 @@ impl Collection<'_> {
                 if !cuts.is_empty() {
                     return Err(self.interrupt([(select, ahead)]));
                 }
-                // The job thus waits for its memory, or is refused, before it reads the rows.
+                // The optimistic transaction thus waits for its memory, or is refused, before it reads the rows.
                 let expected = stored.least_memory(index, &needed);
                 self.buffer.check_room(expected)?;
                 self.need().select_rest(select, count, ahead);

@@ -2,7 +2,7 @@
 //!
 //! Only the bulk lane makes these changes, and a large commit applies them in slices. A *cut* removes a range, as `LTRIM`
 //! does, and reads only its first and last row. A *move* renames a collection between the slots of one partition, and
-//! reads only the head. Between partitions, the job copies the rows instead.
+//! reads only the head. Between partitions, the optimistic transaction copies the rows instead.
 //!
 //! A cut replaces a draft's stored rows with those that remain, and renumbers them. The rest of the buffer therefore
 //! needs no notion of cuts, except that a miss must name ranks of the version that the replicas hold.

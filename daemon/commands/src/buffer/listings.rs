@@ -1,4 +1,4 @@
-//! `KEYS`, `SCAN`, `DBSIZE` and the flushes in scripts and transactions (daemon/resp/src/execution/job/lister.rs).
+//! `KEYS`, `SCAN`, `DBSIZE` and the flushes in scripts and transactions (daemon/resp/src/execution/optimistic/lister.rs).
 //!
 //! A listing is missed and read like a key. The write buffer then corrects it for its own writes.
 
@@ -48,7 +48,7 @@ pub enum Listed {
     Refused(LimitError),
 }
 
-/// The listings that a job has read.
+/// The listings that an optimistic transaction has read.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Listings {
     results: BTreeMap<Listing, Arc<Listed>>,

@@ -3,8 +3,8 @@
 //! The *meter* counts rows, values, misses and replies at the prices in `costs.rs`.
 //!
 //! - In the ordinary lane, an evaluation that needs more than 12 MiB moves to the bulk lane.
-//! - In the bulk lane, the meter enlarges the job's reservation. If that would need a wait, the job starts again with a
-//!   larger reservation, or is refused.
+//! - In the bulk lane, the meter enlarges the optimistic transaction's reservation. If that would need a wait, the
+//!   transaction starts again with a larger reservation, or is refused.
 //! - A missed range counts before it is read, so a collection that can never fit is refused after its first page.
 
 use std::fmt::Debug;

@@ -1,4 +1,4 @@
-//! The keys and rows that a job must read.
+//! The keys and rows that an optimistic transaction must read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -11,8 +11,8 @@ use crate::event_classes::{Event, EventClasses, GENERIC, NEW};
 use crate::protocol::{Limit, Reply};
 use crate::pubsub::{Message, Publication, Topic, is_notified};
 
-/// How often a job repeats its evaluation for the sake of exact counts. Only a script that chooses its channels by
-/// earlier counts needs more than one repetition.
+/// How often an optimistic transaction repeats its evaluation for the sake of exact counts. Only a script that chooses
+/// its channels by earlier counts needs more than one repetition.
 const RECOUNTS_MAX: u8 = 4;
 /// The most channels whose subscribers one script may count.
 const ASKED_MAX: usize = 1024;

@@ -1,7 +1,7 @@
 //! Picks random elements of a collection, uniformly.
 //!
-//! A draw picks a *stored* rank, and tries again if that row has been removed. The earlier commands of a job therefore
-//! rarely affect the pick, and the row that one pass has missed is the row that the next pass uses.
+//! A draw picks a *stored* rank, and tries again if that row has been removed. The earlier commands of an optimistic
+//! transaction therefore rarely affect the pick, and the row that one pass has missed is the row that the next pass uses.
 
 use std::collections::BTreeSet;
 

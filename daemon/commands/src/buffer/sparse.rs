@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub(super) const RUN_BYTES: usize = 128;
 /// Likewise for a further read, with the pass that follows it.
 const READ_BYTES: usize = 16 << 10;
-/// After this many reads the whole string is read, since a job has a limited number of passes.
+/// After this many reads the whole string is read, since an optimistic transaction has a limited number of passes.
 const READS_MAX: usize = 64;
 /// Adjacent writes are joined into runs of up to this length.
 const JOINED_BYTES_MAX: usize = 4096;

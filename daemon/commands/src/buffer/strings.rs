@@ -1,8 +1,8 @@
 //! The interface through which commands use parts of a string (daemon/store/src/rows/patch.rs).
 //!
-//! A job reads a long string's length, and the bytes that its commands name. The write buffer holds those bytes and the
-//! commands' writes (`sparse.rs`), and any other byte is a miss. The job reads the whole value instead if a command needs
-//! it, if further parts would cost more, or in the bulk lane.
+//! An optimistic transaction reads a long string's length, and the bytes that its commands name. The write buffer holds
+//! those bytes and the commands' writes (`sparse.rs`), and any other byte is a miss. The transaction reads the whole
+//! value instead if a command needs it, if further parts would cost more, or in the bulk lane.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Adds data to a write buffer while a script runs on it (daemon/resp/src/execution/job/demands.rs).
+//! Adds data to a write buffer while a script runs on it (daemon/resp/src/execution/optimistic/demands.rs).
 
 use std::sync::{Arc, OnceLock};
 

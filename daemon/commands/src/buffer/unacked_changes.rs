@@ -1,5 +1,5 @@
 //! What a write buffer's writes mean for the unacknowledged deliveries of their keys
-//! (daemon/resp/src/execution/job/unacked.rs).
+//! (daemon/resp/src/execution/optimistic/unacked.rs).
 
 use std::collections::BTreeMap;
 

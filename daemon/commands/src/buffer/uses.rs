@@ -1,4 +1,4 @@
-//! Records which keys the commands use, for a job that cannot know this when it reads them.
+//! Records which keys the commands use, for an optimistic transaction that cannot know this when it reads them.
 
 use std::collections::BTreeSet;
 

@@ -21,7 +21,8 @@ pub(super) const LARGE_READ_BYTES: u64 = 1 << 20;
 pub(super) const REWRITTEN_BYTES_MAX: u64 = 3 << 20;
 const FIRST_WINDOW_ROWS: u64 = 32;
 const WINDOW_GROWTH: u64 = 8;
-/// A walk reads this many bytes before it skips rows. Unlike a leader's search, they serve all commands of a job.
+/// A walk reads this many bytes before it skips rows. Unlike a leader's search, they serve all commands of an
+/// optimistic transaction.
 const UNSKIPPED_BYTES: u64 = 128 << 10;
 
 /// Replies with the number of elements in the request's key.

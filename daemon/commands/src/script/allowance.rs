@@ -8,7 +8,7 @@
 //! | Lane | First allowance | After exceeding it |
 //! |---|---|---|
 //! | Ordinary | 1/128 of the thread's part of the ceiling, from 6 to 64 MiB. It stays reserved from the interpreter's first start, so small scripts never wait | A *loan* of a quarter of the free memory, up to 512 MiB, until others wait or the process is idle for 2 s. Then the bulk lane |
-//! | Bulk | Part of the job's reservation while its scripts run: 16 MiB plus four times their data, or an eighth of the free memory if that is more | At least twice as much, up to seven eighths of what a command can get. Then the refusal `script_memory` |
+//! | Bulk | Part of the optimistic transaction's reservation while its scripts run: 16 MiB plus four times their data, or an eighth of the free memory if that is more | At least twice as much, up to seven eighths of what a command can get. Then the refusal `script_memory` |
 //!
 //! In the bulk lane, a process with a large allowance ends before its report is decoded. If a script fails while a
 //! quarter of the commands' memory is only temporarily in other use, it gets `NOTAPPLIED` instead of `script_memory`.

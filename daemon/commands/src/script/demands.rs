@@ -1,4 +1,4 @@
-//! The interpreter's side of reads on demand (daemon/resp/src/execution/job/demands.rs).
+//! The interpreter's side of reads on demand (daemon/resp/src/execution/optimistic/demands.rs).
 
 use serde::{Deserialize, Serialize};
 
@@ -9,9 +9,9 @@ use crate::protocol::Reply;
 /// The data for which a script is suspended.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Demand {
-    /// The ID of the script's job.
-    pub job: u64,
-    /// The script's index among those of its job in the batch.
+    /// The ID of the script's optimistic transaction.
+    pub txn: u64,
+    /// The script's index among those of its transaction in the batch.
     pub script: usize,
     /// The keys and rows to read.
     pub needs: Needs,
@@ -23,8 +23,8 @@ pub type Supplier = dyn Fn(Demand) -> Supply;
 /// A script's permission to make demands.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Quota {
-    /// See [`Demand::job`].
-    pub job: u64,
+    /// See [`Demand::txn`].
+    pub txn: u64,
     /// See [`Demand::script`].
     pub script: usize,
     /// The number of demands that remain.
@@ -73,7 +73,7 @@ impl Quota {
         if self.demands == 0 || needs.is_empty() || !buffer.can_take(needs) {
             return false;
         }
-        let supply = supplier(Demand { job: self.job, script: self.script, needs: needs.clone() });
+        let supply = supplier(Demand { txn: self.txn, script: self.script, needs: needs.clone() });
         let is_supplied = !supply.is_empty();
         self.demands = if is_supplied { self.demands - 1 } else { 0 };
         buffer.take_supply(supply);

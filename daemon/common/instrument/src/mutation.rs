@@ -381,13 +381,13 @@ mutations! {
         GroupedResultsMixed,
         /// Pipelines run again although their shared transaction may have applied.
         UncertainBatchRepeated,
-        /// When a job commits only the first commands of a pipeline, the others are dropped.
+        /// When an optimistic transaction commits only the first commands of a pipeline, the others are dropped.
         PipelineTailDropped,
         /// Pipelined reads of several partitions are answered without a check that their values existed together.
         PipelinedReadsUnvalidated,
         /// A write across partitions locks keys without checking that all its partitions are available.
         PartitionsNotProbed,
-        /// After a conflict, a job tries again without taking a latch.
+        /// After a conflict, an optimistic transaction tries again without taking a latch.
         LatchNotTaken,
         /// A leader holds a `Wait` although its key has changed since the gateway read it.
         WaitIgnoresState,
@@ -399,9 +399,9 @@ mutations! {
         DeliveryNotPending,
         /// A commit omits the removal of a consumer group's pending entries.
         AcknowledgedEntryKept,
-        /// A job that has taken a latch commits without checking the versions that it read.
+        /// An optimistic transaction that has taken a latch commits without checking the versions that it read.
         LatchReplacesValidation,
-        /// A job posts its messages separately, before it knows whether its commit succeeds.
+        /// An optimistic transaction posts its messages separately, before it knows whether its commit succeeds.
         PublishBeforeCommit,
         /// A commit tests only that a watched key is absent, not that it has stayed so.
         WatchUnguarded,
@@ -411,19 +411,20 @@ mutations! {
         TrackerLossIgnored,
         /// A gateway lets the clients of a prefix keep what they have cached while no tracker had that prefix.
         PrefixGapIgnored,
-        /// A job commits a pass that has wrongly guessed data to be absent.
+        /// An optimistic transaction commits a pass that has wrongly guessed data to be absent.
         GuessCommitted,
         /// A commit does not check the versions of the keys that its commands missed at first.
         DiscoveredKeyUnchecked,
-        /// A suspended script gets the stored state of a key that an earlier command of its job has written.
+        /// A suspended script gets the stored state of a key that an earlier command of its optimistic transaction has
+        /// written.
         SupplyOmitsWrites,
         /// A suspended script gets rows of another version than those that it has.
         SupplyMixesVersions,
-        /// A job without writes does not validate the keys that it has read on demand.
+        /// An optimistic transaction without writes does not validate the keys that it has read on demand.
         SupplyUnvalidated,
         /// A repeated request for a latch joins the end of the leader's queue.
         RetryLosesPlace,
-        /// A job keeps its latch while its read of a discovered key waits for a lock.
+        /// An optimistic transaction keeps its latch while its read of a discovered key waits for a lock.
         LatchKeptWhileStalled,
         /// A gateway that withdraws closes a connection without replies, although its pipeline may have written.
         WithdrawalHidesWrite,
@@ -455,13 +456,14 @@ mutations! {
         PipeliningIgnoresVersion,
         /// A commit's writes are laid over a read that has them already.
         PipeliningMixesVersions,
-        /// A job that writes nothing answers before its predecessors are decided.
+        /// An optimistic transaction that writes nothing answers before its predecessors are decided.
         PipeliningAnswersEarly,
-        /// A job lists keys before its predecessors are decided.
+        /// An optimistic transaction lists keys before its predecessors are decided.
         PipeliningListsEarly,
-        /// A job keeps waiting for a predecessor that has failed.
+        /// An optimistic transaction keeps waiting for a predecessor that has failed.
         PipeliningOutlivesFailure,
-        /// A job runs again as soon as its predecessor's outcome is unknown, although its own commit may apply.
+        /// An optimistic transaction runs again as soon as its predecessor's outcome is unknown, although its own
+        /// commit may apply.
         PipeliningRepeatsUnresolved,
         /// An origin does not learn the position of the messages that its forwarded unit has posted.
         ForwardedPostUnacknowledged,
@@ -506,7 +508,7 @@ mutations! {
         ScopeUndrained,
         /// A leader confirms a latch on scopes that it does not have.
         ScopeUnchecked,
-        /// A job lists keys outside the scopes of its latch.
+        /// An optimistic transaction lists keys outside the scopes of its latch.
         ListingOutsideScope,
         /// A flush also hides keys that are written after it.
         FlushHidesLaterWrites,

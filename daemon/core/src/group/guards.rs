@@ -1,5 +1,5 @@
 //! Checks that keys have stayed as a client has read them, before its commit is appended
-//! (daemon/resp/src/execution/job/commit.rs).
+//! (daemon/resp/src/execution/optimistic/commit.rs).
 //!
 //! An entry is decided only together with the entries that preceded it in its leader's log. The leader can therefore
 //! check a guard before it appends the call, from its applied state and its unapplied entries.

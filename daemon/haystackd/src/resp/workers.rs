@@ -106,7 +106,8 @@ impl Workers {
             Err(fault) => Err(fault),
             Ok(Some(frame)) => {
                 if gateway.is_bulk_lane() {
-                    // The job's reservation is about to shrink, and the decoded report takes the place of the process.
+                    // The optimistic transaction's reservation is about to shrink, and the decoded report takes the
+                    // place of the process.
                     worker.loan = self.allowances.keep(worker.process.allowance());
                     if worker.loan.is_none() {
                         worker.process.end(gateway.limits());
@@ -236,7 +237,7 @@ impl Workers {
     ) -> Result<(), LimitError> {
         let limits = gateway.limits();
         let standing = batch.allowance().unwrap_or(self.allowances.standing());
-        // In the bulk lane, the job's reservation replaces an idle worker's loan, so it must cover that process.
+        // In the bulk lane, the transaction's reservation replaces an idle worker's loan, so it must cover that process.
         self.slots[at]
             .take_if(|worker| limits.policy().reserves_memory && worker.process.allowance() > standing);
         let held =

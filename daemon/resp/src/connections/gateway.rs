@@ -179,7 +179,7 @@ impl Gateway {
             conflicts,
             forwarded,
             scripts_aborted,
-            job_bytes: if self.is_bulk_lane() { 0 } else { self.shared.executor.jobs.bytes },
+            txn_bytes: if self.is_bulk_lane() { 0 } else { self.shared.executor.txns.bytes },
             bulk_units: escalated,
             extensions: self.shared.executor.activity.extensions,
             users,
@@ -205,7 +205,7 @@ impl Gateway {
         if self.shared.pool.gateways > 1 {
             self.publish_stats();
             let others = self.shared.pool.stats_without(self.shared.index);
-            self.shared.executor.jobs.bytes_elsewhere = others.job_bytes;
+            self.shared.executor.txns.bytes_elsewhere = others.txn_bytes;
             self.shared.stats.set_others(others);
         }
     }
@@ -461,7 +461,8 @@ impl Gateway {
         Some((id, batch))
     }
 
-    /// Whether a job still waits for this batch. If not, nothing covers the batch's [allowance](Batch::allowance).
+    /// Whether an optimistic transaction still waits for this batch. If not, nothing covers the batch's
+    /// [allowance](Batch::allowance).
     pub fn awaits_scripts(&self, id: BatchId) -> bool {
         self.shared.executor.awaits_scripts(id)
     }
@@ -623,7 +624,7 @@ impl Gateway {
                     Owner::Part(Reader::Batch(id), part) => {
                         executor.handle_reads(backend, (id, part), outcome)
                     }
-                    Owner::Part(Reader::Job(id), part) => executor.handle_job(backend, (id, part), outcome),
+                    Owner::Part(Reader::Txn(id), part) => executor.handle_txn(backend, (id, part), outcome),
                     Owner::Part(Reader::Probe(owner, id), part) => {
                         executor.handle_probe(backend, (owner, id, part), outcome)
                     }

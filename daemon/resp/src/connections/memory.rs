@@ -29,7 +29,7 @@ pub(super) struct Memory {
     pub(super) holders: Holders,
     budget: Budget,
     share: Share,
-    /// The memory of buffers, running commands and jobs up to which the share suffices.
+    /// The memory of buffers, running commands and optimistic transactions up to which the share suffices.
     pub(super) covered: usize,
     /// The memory of this gateway's caches at the latest review.
     pub(super) cache_bytes: usize,

@@ -86,7 +86,7 @@ pub(crate) enum Owner {
     Grouped(u64),
     /// The connection's unit, which another daemon runs.
     Forward(ConnectionId),
-    /// A job's commit across partitions, once it is decided and once its keys are unlocked.
+    /// An optimistic transaction's commit across partitions, once it is decided and once its keys are unlocked.
     Decided(u64),
     Unlocked(u64),
     /// The ID of a query that waits for the key of parked pops.
@@ -99,7 +99,7 @@ pub(crate) enum Owner {
     Survey(u64),
     /// The ID of a query that waits for the keys of blocked clients.
     Wait(u64),
-    /// A read that follows a job's round with this number, to tell whether that round waits for a key.
+    /// A read that follows an optimistic transaction's round with this number, to tell whether that round waits for a key.
     Marker(u64, u32),
     /// The question whether bulk work is making progress in this partition.
     Inquiry(GroupId),
@@ -144,8 +144,8 @@ pub(crate) struct TrackerRequest {
 /// Work that reads several partitions at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reader {
-    /// An optimistic job's ID.
-    Job(u64),
+    /// An optimistic transaction's ID.
+    Txn(u64),
     /// The ID of a batch of pipelined reads.
     Batch(u64),
     /// An owner whose unit waits for its partitions, and the number of that wait.
@@ -704,13 +704,13 @@ impl Backend {
         self.ended.pop_front()
     }
 
-    /// A job's commit that is decided, but whose participants have not applied it. Its replies may leave, since reads of
-    /// its keys wait for the locks. A commit with messages must wait for its log position.
+    /// An optimistic transaction's commit that is decided, but whose participants have not applied it. Its replies may
+    /// leave, since reads of its keys wait for the locks. A commit with messages must wait for its log position.
     fn poll_decided(&mut self) -> Option<(Owner, Outcome)> {
         loop {
             let op = self.client.poll_decided()?;
             if let Some(flight) = self.flights.get_mut(&op).filter(|flight| flight.post.is_none())
-                && let owner @ Owner::Part(Reader::Job(id), _) = flight.owner
+                && let owner @ Owner::Part(Reader::Txn(id), _) = flight.owner
             {
                 flight.owner = Owner::Unlocked(id);
                 flight.purpose = Purpose::Read;

@@ -10,9 +10,8 @@ mod delegation;
 mod direct;
 mod early;
 mod escalation;
-mod grouped_jobs;
+mod grouped_optimistic;
 mod grouped_transactions;
-mod jobs;
 mod markers;
 mod mutations;
 mod origin;
@@ -27,6 +26,7 @@ mod states;
 #[cfg(test)]
 mod tests;
 mod timeouts;
+mod txns;
 pub(crate) mod waiters;
 
 use std::collections::VecDeque;
@@ -48,7 +48,6 @@ pub(crate) use delegation::Delegation;
 use escalation::Escalations;
 pub(crate) use escalation::{Disconnect, Transfer};
 use grouped_transactions::GroupedTransaction;
-use jobs::Jobs;
 use markers::Markers;
 use parking::Parking;
 use queues::Queues;
@@ -59,6 +58,7 @@ use routing::Stage;
 use scripts::Scripts;
 use states::{State, States, WaitFor};
 use timeouts::Activity;
+use txns::Txns;
 use waiters::Waiters;
 
 /// The IDs of owners that are not connections start here.
@@ -96,7 +96,7 @@ pub(crate) struct Executor {
     /// The owners that wait for [`WaitFor::Pops`], in order of arrival.
     pushes: Vec<ConnectionId>,
     reads: Reads,
-    pub(crate) jobs: Jobs,
+    pub(crate) txns: Txns,
     scripts: Scripts,
     batcher: Batcher,
     grouped_transactions: Vec<GroupedTransaction>,
@@ -127,8 +127,8 @@ impl Executor {
     /// Cuts each cache down to this size, and returns their memory.
     pub(crate) fn trim_caches(&mut self, bytes: usize) -> usize {
         self.remote_units.sources.trim(bytes)
-            + self.jobs.contended.trim(bytes)
-            + self.jobs.sequences.completed.trim(bytes)
+            + self.txns.contended.trim(bytes)
+            + self.txns.sequences.completed.trim(bytes)
             + self.declined_keys.trim(bytes)
             + self.routes.trim_caches(bytes)
             + self.waiters.trim_cache(bytes)
@@ -142,7 +142,7 @@ impl Executor {
     /// Takes a unit from a connection, from another thread or from another daemon.
     fn admit(&mut self, backend: &mut Backend, unit: Unit) {
         if let Some(name) = unit.order.name {
-            self.jobs.sequences.begin(name, unit.owner, unit.sole_partition(backend));
+            self.txns.sequences.begin(name, unit.owner, unit.sole_partition(backend));
         }
         self.route(backend, unit, Stage::New);
         self.resume(backend);
@@ -163,9 +163,9 @@ impl Executor {
                 backend.give_up(Owner::Direct(owner));
                 self.cancel_grouped(backend, owner);
             }
-            Some(&State::InJob(id)) => {
+            Some(&State::InTxn(id)) => {
                 self.states.cancelled.insert(owner);
-                self.cancel_job(backend, id);
+                self.cancel_txn(backend, id);
             }
             Some(State::Waiting(..)) => {
                 let unit =
@@ -230,7 +230,7 @@ impl Executor {
         self.states.cancelled.remove(&unit.owner);
         self.queues.leave(&mut unit);
         if let Some(name) = unit.order.name {
-            self.jobs.sequences.end(name, result.as_ref().is_ok_and(|done| completes(backend, &unit, done)));
+            self.txns.sequences.end(name, result.as_ref().is_ok_and(|done| completes(backend, &unit, done)));
         }
         match &unit.route {
             Route::Remote(remote) => self.remote_units.report(remote, result.err()),
@@ -248,12 +248,12 @@ impl Executor {
         !self.done.is_empty()
             || !self.escalations.outbox.is_empty()
             || !self.delegations.is_empty()
-            || !self.jobs.sequences.woken.is_empty()
+            || !self.txns.sequences.woken.is_empty()
     }
 
     /// Starts what has waited for the end of the loop iteration, in order to share requests.
     pub(crate) fn flush(&mut self, backend: &mut Backend) {
-        self.markers.prune(&self.jobs);
+        self.markers.prune(&self.txns);
         self.start_due_batches(backend);
         self.resume(backend);
     }
@@ -279,12 +279,12 @@ impl Executor {
             self.unpark(unit);
         }
         self.retry_reservations(backend);
-        self.markers.send_due(backend, &self.jobs);
+        self.markers.send_due(backend, &self.txns);
         if self.next_sweep <= now {
             self.next_sweep = now + SWEEP_PERIOD;
             self.inquire(backend);
             self.cancel_disconnected(backend);
-            self.sweep_jobs(backend);
+            self.sweep_txns(backend);
             for owner in self.states.owners(
                 |state| matches!(state, State::Waiting(unit, WaitFor::Keys | WaitFor::Predecessor) if unit.deadline <= now),
             ) {

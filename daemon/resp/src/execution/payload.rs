@@ -134,10 +134,10 @@ pub(super) fn unpack(
         SentKind::Lingering(ms) => Kind::Lingering(after(ms.into())),
     };
     let steps = steps.into_iter().map(step).collect::<Result<_, _>>()?;
-    // Only a job's commit carries receipts.
+    // Only an optimistic transaction's commit carries receipts.
     let unit = Unit {
         kind,
-        method: Method::Job,
+        method: Method::Txn,
         batch_max,
         order,
         ..Unit::new(owner, steps, after(terms.timeout_ms))

@@ -1,30 +1,30 @@
-//! The commits in flight on which later jobs may build (docs/internals/redis.md#pipelined-commits).
+//! The commits in flight on which later optimistic transactions may build (docs/internals/redis.md#pipelined-commits).
 //!
-//! A job starts as soon as the previous job on its keys, its *predecessor*, has sent its commit. It reads the applied
-//! state, and lays the predecessor's writes over it (`daemon/commands/src/buffer/overlay.rs`). Lengths and ranks stay
-//! exact, because a write buffer knows whether each changed row existed. The replicas fail the commit unless its
-//! predecessors have applied (`daemon/store/src/machine/pipelining.rs`).
+//! A transaction starts as soon as the previous transaction on its keys, its *predecessor*, has sent its commit. It
+//! reads the applied state, and lays the predecessor's writes over it (`daemon/commands/src/buffer/overlay.rs`).
+//! Lengths and ranks stay exact, because a write buffer knows whether each changed row existed. The replicas fail the
+//! commit unless its predecessors have applied (`daemon/store/src/machine/pipelining.rs`).
 //!
 //! ```text
-//! job 1   read  evaluate  commit ------------------> applied  replies
-//! job 2                   read  evaluate  commit after 1 ------------> applied  replies
-//! job 3                                   read  evaluate  commit after 2 ------------> applied  replies
+//! txn 1   read  evaluate  commit ------------------> applied  replies
+//! txn 2                   read  evaluate  commit after 1 ------------> applied  replies
+//! txn 3                                   read  evaluate  commit after 2 ------------> applied  replies
 //! ```
 //!
-//! A failed commit has no effect, and its units run again. The job at the start of the pipeline returns to the front of
-//! its queues, and takes a latch.
+//! A failed commit has no effect, and its units run again. The transaction at the start of the pipeline returns to the
+//! front of its queues, and takes a latch.
 //!
 //! | Rule | Reason |
 //! |---|---|
-//! | A job that writes nothing commits its conditions before it answers | Its replies may show writes that never apply |
-//! | A job is discarded when a predecessor fails or has an unknown outcome, unless its own commit is in flight | That commit may apply, so the job must learn its own outcome |
-//! | A job waits for its predecessors before it lists keys, searches for unacknowledged deliveries or returns a fencing token | Those come from the applied state |
-//! | A leader whose store is full refuses a pipelined commit. The job waits, and commits again | Beyond the limit, a leader admits only what a trial on the applied state shows to be harmless |
+//! | A transaction that writes nothing commits its conditions before it answers | Its replies may show writes that never apply |
+//! | A transaction is discarded when a predecessor fails or has an unknown outcome, unless its own commit is in flight | That commit may apply, so the transaction must learn its own outcome |
+//! | A transaction waits for its predecessors before it lists keys, searches for unacknowledged deliveries or returns a fencing token | Those come from the applied state |
+//! | A leader whose store is full refuses a pipelined commit. The transaction waits, and commits again | Beyond the limit, a leader admits only what a trial on the applied state shows to be harmless |
 //! | A commit's writes are laid only over the version that it has read | A later read may include them already |
 //!
-//! No job builds on a commit whose job has a latch, has searched for deliveries, has unfinished units, patches a long
-//! string, or cuts or moves a collection's rows. The next job then waits for that commit's outcome. In all other cases,
-//! blocking pops that have found nothing leave the job at once, and are parked for the next one.
+//! Nothing builds on the commit of a transaction that has a latch, has searched for deliveries, has unfinished units,
+//! patches a long string, or cuts or moves a collection's rows. The next transaction then waits for that commit's outcome.
+//! In all other cases, blocking pops that have found nothing leave the transaction at once, and are parked for the next one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -49,23 +49,23 @@ const PIPELINE_DEPTH_MAX: usize = 4;
 struct Commit {
     op: OpId,
     number: Option<(SessionId, u64)>,
-    /// The job's writes.
+    /// The transaction's writes.
     buffer: WriteBuffer,
     successors: BTreeSet<u64>,
     /// The named units that are completed if the commit succeeds.
     completes: Vec<Name>,
 }
 
-/// Tells a job how one of its predecessors has ended.
+/// Tells a transaction how one of its predecessors has ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct News {
-    pub(super) job: u64,
+    pub(super) txn: u64,
     pub(super) predecessor: u64,
     /// The version of the predecessor's writes, or `None` unless they are known to be applied.
     pub(super) version: Option<Version>,
 }
 
-/// A commit is named by the ID of its job.
+/// A commit is named by the ID of its transaction.
 #[derive(Debug, Default)]
 pub(super) struct CommitPipeline {
     commits: IdMap<u64, Commit>,
@@ -79,37 +79,37 @@ impl CommitPipeline {
     pub(super) fn add(
         &mut self,
         client: &Client,
-        (job, op): (u64, OpId),
+        (txn, op): (u64, OpId),
         (buffer, completes): (WriteBuffer, Vec<Name>),
         read: impl Fn(&Bytes) -> Option<Version>,
     ) {
         for key in buffer.written_keys() {
             // The entry may outlive the request that has the key.
-            self.writers.entry(Bytes::copy_from_slice(key)).or_default().push((job, read(key)));
+            self.writers.entry(Bytes::copy_from_slice(key)).or_default().push((txn, read(key)));
         }
-        self.completions.extend(completes.iter().map(|name| (*name, job)));
+        self.completions.extend(completes.iter().map(|name| (*name, txn)));
         self.commits.insert(
-            job,
+            txn,
             Commit { op, number: client.number(op), buffer, successors: BTreeSet::new(), completes },
         );
     }
 
     /// Ends a commit, and returns its buffer. See [`News::version`].
-    pub(super) fn remove(&mut self, job: u64, version: Option<Version>) -> Option<WriteBuffer> {
-        let Commit { buffer, successors, completes, .. } = self.commits.swap_remove(&job)?;
+    pub(super) fn remove(&mut self, txn: u64, version: Option<Version>) -> Option<WriteBuffer> {
+        let Commit { buffer, successors, completes, .. } = self.commits.swap_remove(&txn)?;
         completes.iter().for_each(|name| _ = self.completions.swap_remove(name));
         for key in buffer.written_keys() {
             let Some(writers) = self.writers.get_mut(key) else { continue };
-            writers.retain(|(writer, _)| *writer != job);
+            writers.retain(|(writer, _)| *writer != txn);
             // After a failure, no read has the version of the successors, so nothing more builds on them.
-            for (_, read) in writers.iter_mut().filter(|(_, read)| *read == Some(placeholder(job))) {
+            for (_, read) in writers.iter_mut().filter(|(_, read)| *read == Some(placeholder(txn))) {
                 *read = version.or(Some(UNCOMMITTED));
             }
             if writers.is_empty() {
                 self.writers.remove(key);
             }
         }
-        self.news.extend(successors.into_iter().map(|it| News { job: it, predecessor: job, version }));
+        self.news.extend(successors.into_iter().map(|it| News { txn: it, predecessor: txn, version }));
         Some(buffer)
     }
 
@@ -118,10 +118,10 @@ impl CommitPipeline {
         self.completions.contains_key(&name)
     }
 
-    /// Makes a job a successor of the commit that completes this unit, and returns that commit.
-    pub(super) fn follow_unit(&mut self, name: Name, job: u64) -> Option<u64> {
+    /// Makes a transaction a successor of the commit that completes this unit, and returns that commit.
+    pub(super) fn follow_unit(&mut self, name: Name, txn: u64) -> Option<u64> {
         let predecessor = *self.completions.get(&name)?;
-        self.commits.get_mut(&predecessor)?.successors.insert(job);
+        self.commits.get_mut(&predecessor)?.successors.insert(txn);
         Some(predecessor)
     }
 
@@ -133,23 +133,23 @@ impl CommitPipeline {
         self.writers.contains_key(key)
     }
 
-    /// Whether the keys of a job's commit have room for another, if it is in the pipeline.
-    pub(super) fn has_room_after(&self, job: u64) -> Option<bool> {
+    /// Whether the keys of a transaction's commit have room for another, if it is in the pipeline.
+    pub(super) fn has_room_after(&self, txn: u64) -> Option<bool> {
         let has_room = |key| self.writers.get(key).is_none_or(|all| all.len() < PIPELINE_DEPTH_MAX);
-        self.commits.get(&job).map(|commit| commit.buffer.written_keys().all(has_room))
+        self.commits.get(&txn).map(|commit| commit.buffer.written_keys().all(has_room))
     }
 
-    /// How a successor's commit refers to a job's commit, once that has a number.
-    pub(super) fn name(&self, client: &Client, job: u64) -> Option<Predecessor> {
-        let commit = self.commits.get(&job)?;
-        commit.number.or_else(|| client.number(commit.op)).map(|number| Predecessor::new(job, number))
+    /// How a successor's commit refers to a transaction's commit, once that has a number.
+    pub(super) fn name(&self, client: &Client, txn: u64) -> Option<Predecessor> {
+        let commit = self.commits.get(&txn)?;
+        commit.number.or_else(|| client.number(commit.op)).map(|number| Predecessor::new(txn, number))
     }
 
     /// Extends a read by the stored rows that the commits may move into it.
     pub(super) fn widen(&self, key: &Bytes, Selection { select, ahead, .. }: &mut Selection) {
         let Some(writers) = self.writers.get(key) else { return };
         let churn = |index| {
-            let all = writers.iter().map(|(job, _)| self.commits[job].buffer.churn(key, index));
+            let all = writers.iter().map(|(txn, _)| self.commits[txn].buffer.churn(key, index));
             all.fold([0; 2], |[added, removed], it| [added + it[0], removed + it[1]])
         };
         match select {
@@ -178,9 +178,9 @@ impl CommitPipeline {
         key: &Bytes,
         seen: &mut Seen,
     ) -> Option<u64> {
-        for (job, read) in self.writers.get(key)? {
+        for (txn, read) in self.writers.get(key)? {
             if *read == seen.version() || mutated!(backend, PipeliningMixesVersions) {
-                seen.lay_over(*job, &self.commits[job].buffer, key);
+                seen.lay_over(*txn, &self.commits[txn].buffer, key);
             }
         }
         let writer = seen.writer?;

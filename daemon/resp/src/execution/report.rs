@@ -59,7 +59,7 @@ pub(super) struct Results {
     pub(super) lookups: Lookups,
     /// The lengths of the queues that the commit has changed.
     pub(super) lengths: Vec<(Bytes, Type, u64)>,
-    /// The unit's busy keys, if its job spanned partitions.
+    /// The unit's busy keys, if its optimistic transaction spanned partitions.
     pub(super) busy_keys: u64,
 }
 

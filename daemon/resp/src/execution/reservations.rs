@@ -5,8 +5,8 @@
 //! | Stage | What is reserved | Without memory |
 //! |---|---|---|
 //! | Request | What its headers announce, and up to two thirds of the memory for what it will probably need | The connection is not read |
-//! | Unit in the bulk lane | Its data so far, and the answer to one read | The job pauses, or frees its data and starts again |
-//! | Before the commit | The commit and the reply, so that no write fails for memory once it has had an effect | The job starts again |
+//! | Unit in the bulk lane | Its data so far, and the answer to one read | The optimistic transaction pauses, or frees its data and starts again |
+//! | Before the commit | The commit and the reply, so that no write fails for memory once it has had an effect | The transaction starts again |
 //! | Reply | The chunks that are not sent yet | |
 //!
 //! A command is refused as soon as it is known to need more than the records and the guarantees leave. The rest of its

@@ -23,7 +23,8 @@ pub(crate) struct Sizing {
 }
 
 impl Sizing {
-    /// The allowance for a job that has this much data for its scripts, and can get this much memory for them at best.
+    /// The allowance for an optimistic transaction that has this much data for its scripts, and can get this much
+    /// memory for them at best.
     pub(super) fn next(&mut self, memory: &Budget, data_bytes: usize, attainable: usize) -> Allowance {
         let free = memory.available(Use::Commands) as usize;
         // Waiting frees only what commands hold. It is futile to wait for the last eighth, since the other uses vary.

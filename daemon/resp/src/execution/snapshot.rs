@@ -26,7 +26,7 @@ use haystack_wire::unacked::unacked_tag;
 use super::backend::{Backend, Deadline, Failure, Outcome, Owner, Reader};
 use pages::Pages;
 
-/// How long leaders reserve keys for a job's first latch. The time for its requests is added.
+/// How long leaders reserve keys for an optimistic transaction's first latch. The time for its requests is added.
 const HOLD: Duration = Duration::from_millis(250);
 /// A latch takes a round trip per partition. With more partitions than this, it skips those without a contended key.
 const RESERVED_PARTITIONS_MAX: usize = 3;
@@ -40,7 +40,7 @@ pub(super) struct Seen {
     pub(super) collection: Option<Arc<Stored>>,
     /// Stands for the value of a long string, if the read allowed that.
     pub(super) sparse: Option<Arc<Sparse>>,
-    /// The job whose commit, which is still in flight, gives the key this state.
+    /// The optimistic transaction whose commit, which is still in flight, gives the key this state.
     pub(super) writer: Option<u64>,
     pub(super) at: LogIndex,
     /// No log entry at or after this index had set the key when it was read.
@@ -74,22 +74,22 @@ impl Seen {
         self.version() == version && (version.is_some() || self.unset_from <= at)
     }
 
-    /// Moves on to the state that the commit of a job's write buffer gives the key.
-    pub(super) fn lay_over(&mut self, job: u64, buffer: &WriteBuffer, key: &Bytes) {
+    /// Moves on to the state that the commit of an optimistic transaction's write buffer gives the key.
+    pub(super) fn lay_over(&mut self, txn: u64, buffer: &WriteBuffer, key: &Bytes) {
         let stored = self.collection.take().map(Arc::unwrap_or_clone);
         self.sparse = None;
         if let Some((entry, stored)) = buffer.lay_over(key, self.item.take().map(Entry::from), stored) {
             let Entry { value, ttl_ms, date, .. } = entry;
-            self.item = Some(Item { value, version: placeholder(job), ttl_ms, date });
+            self.item = Some(Item { value, version: placeholder(txn), ttl_ms, date });
             self.collection = stored.map(Arc::new);
             self.unset_from = LogIndex(u64::MAX);
         }
-        self.writer = Some(job);
+        self.writer = Some(txn);
     }
 
-    /// Learns that a job's commit has been applied with this version.
-    pub(super) fn settle(&mut self, job: u64, version: Version) {
-        if self.writer.take_if(|writer| *writer == job).is_some()
+    /// Learns that an optimistic transaction's commit has been applied with this version.
+    pub(super) fn settle(&mut self, txn: u64, version: Version) {
+        if self.writer.take_if(|writer| *writer == txn).is_some()
             && let Some(item) = &mut self.item
         {
             item.version = version;
@@ -110,9 +110,10 @@ pub(super) enum Mode {
     /// Cheaper reads that may be stale.
     Peek,
     /// Linearizable reads that reserve the keys. They go to one partition at a time in slot order, like the locks of
-    /// transactions, so that waiting cannot deadlock. Each latch that the job has `lost` before doubles the reservation.
+    /// transactions, so that waiting cannot deadlock. Each latch that the optimistic transaction has `lost` before
+    /// doubles the reservation.
     Latch { latch: u64, lost: u32 },
-    /// Like `Latch`, for a latch that its job renews. It can cover any number of keys.
+    /// Like `Latch`, for a latch that its optimistic transaction renews. It can cover any number of keys.
     Renewable { latch: u64 },
 }
 

@@ -1,8 +1,8 @@
 //! Runs an `async fn` that waits for the cluster, without I/O or a runtime.
 //!
 //! Work that takes several requests, such as a `SCAN` or a count of keys, is such a *task*. Its owner sends the calls
-//! that the task has made, and resumes it with each answer. A job is an explicit state machine instead, because the
-//! executor inspects and changes jobs while they wait.
+//! that the task has made, and resumes it with each answer. An optimistic transaction is an explicit state machine
+//! instead, because the executor inspects and changes transactions while they wait.
 
 use std::fmt;
 use std::future::poll_fn;

@@ -7,10 +7,10 @@
 //!
 //! # Reads
 //!
-//! A tracked read runs as a job on its own daemon, and leaves a *footprint*: each key's version, and the log position of
-//! the read. The client gets its reply at once. Only then does the gateway add the keys to their leaders' trackers
-//! (`tracking/followers.rs`), so a read takes no further round trip, and no invalidation can overtake its reply. The
-//! leader compares each added key with its current state, and reports one that has changed in between.
+//! A tracked read runs as an optimistic transaction on its own daemon, and leaves a *footprint*: each key's version, and
+//! the log position of the read. The client gets its reply at once. Only then does the gateway add the keys to their
+//! leaders' trackers (`tracking/followers.rs`), so a read takes no further round trip, and no invalidation can overtake
+//! its reply. The leader compares each added key with its current state, and reports one that has changed in between.
 //!
 //! The gateway keeps a *hold* for each client and key, and ignores changes that precede the client's read.
 //!

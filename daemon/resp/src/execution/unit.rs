@@ -57,7 +57,7 @@ pub(crate) struct Watch {
     pub(super) at: LogIndex,
 }
 
-/// The most units in one job.
+/// The most units in one optimistic transaction.
 pub(super) const BATCH_UNITS_MAX: u16 = 256;
 
 /// What the executor keeps for a unit that another gateway has forwarded.
@@ -151,11 +151,11 @@ pub(crate) struct Order {
 /// How a unit runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Method {
-    /// As one native transaction if it [can](Unit::is_direct), and otherwise in a job.
+    /// As one native transaction if it [can](Unit::is_direct), and otherwise in an optimistic transaction.
     Any,
-    Job,
-    /// In a job that queues for its keys even if it only reads, and so shares their latches.
-    QueuedJob,
+    Txn,
+    /// In an optimistic transaction that queues for its keys even if it only reads, and so shares their latches.
+    QueuedTxn,
 }
 
 /// What a unit knows of the other users of its keys.
@@ -189,7 +189,7 @@ pub(crate) struct Unit {
     pub(super) extensions: u16,
     /// How often a leader has refused it for a feature level that the leader had yet to learn.
     pub(super) level_refusals: u8,
-    /// The most units in this unit's job. It shrinks whenever a shared job fails.
+    /// The most units in this unit's optimistic transaction. It shrinks whenever a shared transaction fails.
     pub(crate) batch_max: u16,
     /// A failure that wrong guesses may have caused. The unit's scripts then run without guesses.
     pub(super) guessed_failure: Option<Box<Failure>>,
@@ -269,7 +269,8 @@ impl Step {
         }
     }
 
-    /// Whether the step can need data that its job has not read. A job may commit the steps before it without it.
+    /// Whether the step can need data that its optimistic transaction has not read. A transaction may commit the steps
+    /// before it without it.
     pub(crate) const fn may_miss(&self) -> bool {
         matches!(self, Self::Script(_) | Self::Op(Op::Family(_) | Op::List(_) | Op::Flush(_)))
     }
@@ -320,7 +321,7 @@ impl Unit {
             self.route = Route::Here;
         }
         if has_reads {
-            self.method = Method::Job;
+            self.method = Method::Txn;
             for step in &mut self.steps {
                 if let Step::Script(call) = step {
                     call.scope.reads = Some(BTreeSet::new());
@@ -340,8 +341,8 @@ impl Unit {
         }
     }
 
-    pub(super) fn for_job(self) -> Self {
-        Self { method: Method::Job, ..self }
+    pub(super) fn for_txn(self) -> Self {
+        Self { method: Method::Txn, ..self }
     }
 
     pub(super) fn watches(&self) -> &[Watch] {
@@ -377,14 +378,14 @@ impl Unit {
         bulk
     }
 
-    /// Makes a write run in a job if a native transaction would not do.
+    /// Makes a write run in an optimistic transaction if a native transaction would not do.
     pub(super) fn review_method(&mut self, backend: &Backend) {
         let classes = backend.audience.classes();
         if self.method == Method::Any
             && classes.covers_commands()
             && !self.can_post_directly(backend, classes)
         {
-            self.method = Method::Job;
+            self.method = Method::Txn;
         }
     }
 
@@ -414,7 +415,7 @@ impl Unit {
     }
 
     /// Whether the unit's notifications, if it has any, are known in advance and go to the partition of its keys. Across
-    /// partitions, a job is faster, since its units share their locks.
+    /// partitions, an optimistic transaction is faster, since its units share their locks.
     fn can_post_directly(&self, backend: &Backend, classes: EventClasses) -> bool {
         let Some(publications) = self.publications(classes) else { return false };
         if publications.iter().all(|(_, it)| matches!(it, Publication::Message(_))) {

@@ -1,5 +1,5 @@
 //! Tells a gateway that a key which it deletes is a queue with unacknowledged deliveries
-//! (daemon/resp/src/execution/job/unacked.rs).
+//! (daemon/resp/src/execution/optimistic/unacked.rs).
 
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;

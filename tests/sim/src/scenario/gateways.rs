@@ -91,7 +91,8 @@ pub(crate) struct Gateways {
     pub(crate) further_clients: usize,
     /// Whether sessions expire so soon that the outcome of a write can become unknowable.
     pub(crate) forgets_outcomes: bool,
-    /// Whether half of the pauses end at a multiple of the think time, so that commands often conflict or share a job.
+    /// Whether half of the pauses end at a multiple of the think time, so that commands often conflict or share an
+    /// optimistic transaction.
     pub(crate) has_bursts: bool,
     /// One of [`KEY_SPACES`].
     pub(crate) key_space: (u8, &'static str),

@@ -192,7 +192,7 @@ impl Client {
         if self.oversized.is_allowed && coordinator.may_succeed_as_large(&outcome) {
             let transaction = core::mem::take(&mut coordinator.commit.transaction);
             self.oversized.start(now, id, transaction, (false, bytes), deadline);
-            self.drive_job(now, id);
+            self.drive_oversized(now, id);
             self.settle(now, session, false);
         } else {
             self.deliver(now, Completion { op: id, outcome, attempts, group, session }, bytes);
@@ -336,15 +336,15 @@ impl Client {
         deadline: Instant,
     ) -> Result<OpId, Error> {
         check_large(&transaction, &self.ledger.limits).map_err(Invalid::into_error)?;
-        // A placeholder gives the job its ID, and counts it against the limits.
+        // A placeholder gives the optimistic transaction its ID, and counts it against the limits.
         let mut placeholder = Op::unrouted(Work::Open, deadline, None);
         let bytes = transaction.encoded_len();
         placeholder.bytes = bytes;
         let key = self.ledger.register(placeholder, &mut self.ops, &mut self.stats)?;
         self.take(key);
         self.oversized.start(now, key.id(), transaction, (is_plain, bytes), deadline);
-        self.drive_job(now, key.id());
-        self.advance_jobs(now);
+        self.drive_oversized(now, key.id());
+        self.advance_oversized(now);
         Ok(key.id())
     }
 
@@ -363,22 +363,22 @@ impl Client {
         self.take(key);
         self.settle(now, session, false);
         self.oversized.start(now, key.id(), transaction, (true, bytes), deadline);
-        self.drive_job(now, key.id());
+        self.drive_oversized(now, key.id());
     }
 
-    /// Passes the completed requests to their jobs. This is not done on completion, which happens in the middle of
-    /// other work.
+    /// Passes the completed requests to their optimistic transactions. This is not done on completion, which happens in
+    /// the middle of other work.
     #[inline]
-    pub(super) fn advance_jobs(&mut self, now: Instant) {
+    pub(super) fn advance_oversized(&mut self, now: Instant) {
         while self.oversized.has_ended() {
             if let Some(id) = self.oversized.advance(&mut self.ledger) {
-                self.drive_job(now, id);
+                self.drive_oversized(now, id);
             }
         }
     }
 
     #[cold]
-    fn drive_job(&mut self, now: Instant, id: OpId) {
+    fn drive_oversized(&mut self, now: Instant, id: OpId) {
         while let Some(key) =
             self.oversized.next_request(now, id, self.servers.map.as_ref(), &mut self.ops, &mut self.ledger)
         {

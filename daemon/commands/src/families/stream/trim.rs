@@ -18,7 +18,7 @@ pub(super) const STEP: u64 = 100;
 /// 4 KiB, so applications expect such a stream to stay short.
 const STEP_MIN: u64 = 10;
 /// A long stream waits for more: the entries that it keeps divided by this, up to [`SLACK_MAX`]. A trim costs all
-/// commands of its job another pass.
+/// commands of its optimistic transaction another pass.
 const SLACK_SHARE: u64 = 10;
 const SLACK_MAX: u64 = 10 * STEP;
 /// The `LIMIT` of an approximate trim that gives none, as in Redis.

@@ -1,4 +1,5 @@
-//! A stand-in for the replicas and the job: it stores rows, and repeats a batch of commands until no data is missing.
+//! A stand-in for the replicas and the optimistic transaction: it stores rows, and repeats a batch of commands until no
+//! data is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Reservations of scopes: of all keys with a prefix, whether or not they exist.
 //!
-//! A latch reserves scopes to isolate listings (daemon/resp/src/execution/job/scopes.rs). **Safety depends on a held
-//! scope**: it stops every other write of its keys, so they stay unchanged for as long as the latch has its place.
+//! A latch reserves scopes to isolate listings (daemon/resp/src/execution/optimistic/scopes.rs). **Safety depends on a
+//! held scope**: it stops every other write of its keys, so they stay unchanged for as long as the latch has its place.
 //!
 //! Waiting is only a matter of fairness. A request waits for a scope until it has no locks, and meanwhile stops the later
 //! requests that could starve it:

@@ -1,4 +1,4 @@
-//! The requests of latches on scopes (daemon/resp/src/execution/job/scopes.rs).
+//! The requests of latches on scopes (daemon/resp/src/execution/optimistic/scopes.rs).
 
 use bytes::Bytes;
 use haystack_wire::ids::LogIndex;

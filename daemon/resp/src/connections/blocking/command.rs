@@ -318,9 +318,9 @@ impl BlockedClients {
         let lingers_until =
             earliest([Some(backend.now + LINGER_TIME), blocked.timeout_at]).filter(|_| lingers);
         unit.kind = lingers_until.map_or(Kind::Atomic(Vec::new()), Kind::Lingering);
-        // The readers of a stream wake together, and share jobs only if they queue.
+        // The readers of a stream wake together, and share optimistic transactions only if they queue.
         if is_woken {
-            unit.method = Method::QueuedJob;
+            unit.method = Method::QueuedTxn;
         }
         if !self.batches {
             unit.batch_max = 1;
@@ -335,7 +335,7 @@ impl BlockedClients {
         Next::Wait
     }
 
-    /// Handles the end of an attempt's job.
+    /// Handles the end of an attempt's transaction.
     fn conclude(&mut self, blocked: &mut Blocked, needs: &mut Needs, failure: Option<Failure>) -> Next {
         let Needs { executor: Executor { waiters, .. }, backend, .. } = needs;
         if let Some(failure @ Failure::Uncertain(Some(uncertain))) = &failure {

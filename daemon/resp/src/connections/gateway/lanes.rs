@@ -60,7 +60,7 @@ impl BulkUnit {
             (Done::Replies(mut replies), Some(Encoding { protocol, is_array })) if is_large(&replies) => {
                 let reply = if is_array { Reply::Array(replies) } else { replies.swap_remove(0) };
                 let mut chunks = reply.into_chunks(protocol);
-                // The job has reserved the memory of its data and of these chunks.
+                // The optimistic transaction has reserved the memory of its data and of these chunks.
                 let reserved = self.reservation.bytes();
                 self.reservation.attach_within(&mut chunks, reserved);
                 Done::Encoded(chunks)

@@ -6,7 +6,7 @@
 //! | Connections hold | Response |
 //! |---|---|
 //! | More than half of the capacity | Requests above 128 KiB count as large, so they are not read until they have memory. Beyond the guarantee, the gateway's caches shrink, and monitors with 1 MiB of unread lines are closed |
-//! | Half of the capacity in jobs, or a sixteenth of the ceiling, or 256 MiB | Jobs above 16 KiB move to the bulk lane |
+//! | Half of the capacity in optimistic transactions, or a sixteenth of the ceiling, or 256 MiB | Transactions above 16 KiB move to the bulk lane |
 //! | Three quarters of the capacity in buffers | Of the subscribers that have fallen behind, the one with the largest buffers is closed |
 //! | More than the capacity | Slow clients are closed. Beyond one more guarantee, a read with a reply of 64 KiB or more runs again in the bulk lane, where it waits for memory |
 //! | More than the capacity and twice the guarantee | Connections are closed at once, unless all buffers fit into half of the guarantee: first those that have fallen behind, then the largest |
@@ -18,11 +18,11 @@
 //! that the records leave, and do not vary with the running commands.
 //!
 //! Some uses have only a fixed limit, and no share of the budget: the walks of `KEYS` and `SCAN`, the queues of reads, a
-//! leader's trackers, other daemons' subscriptions, and the part of a download that exceeds its job's reservation.
+//! leader's trackers, other daemons' subscriptions, and the part of a download that exceeds its transaction's reservation.
 
 use std::time::Duration;
 
-use haystack_commands::limits::JOB_BYTES_MAX;
+use haystack_commands::limits::TXN_BYTES_MAX;
 use haystack_wire::Instant;
 
 use super::Gateway;
@@ -36,8 +36,8 @@ const REVIEW_PERIOD: Duration = Duration::from_millis(50);
 const TIGHT_REQUEST_BYTES: usize = 128 << 10;
 /// While memory is needed elsewhere, each cache keeps the connections' guarantee divided by this.
 const CACHE_DIVISOR: usize = 32;
-/// The jobs of the ordinary lane may hold the daemon's memory divided by this.
-const JOBS_DIVISOR: usize = 16;
+/// The transactions of the ordinary lane may hold the daemon's memory divided by this.
+const TXNS_DIVISOR: usize = 16;
 
 impl Gateway {
     /// Sets the memory that the driver needs for each connection, such as that of TLS.
@@ -60,7 +60,7 @@ impl Gateway {
     /// The memory that changes with each command. The native client encodes a running command once more.
     const fn busy_bytes(&self) -> usize {
         let Shared { stats, executor, .. } = &self.shared;
-        (stats.own.buffered_bytes + 2 * stats.own.running_bytes) as usize + executor.jobs.bytes
+        (stats.own.buffered_bytes + 2 * stats.own.running_bytes) as usize + executor.txns.bytes
     }
 
     #[inline]
@@ -109,7 +109,7 @@ impl Gateway {
             + tracking.bytes()
             + subscriptions;
         if self.is_bulk_lane() {
-            // Reservations cover this lane's jobs.
+            // Reservations cover this lane's transactions.
             self.shared.memory.cover(0, standing);
             self.shared.memory.covered = usize::MAX;
         } else {
@@ -124,8 +124,8 @@ impl Gateway {
         let Shared { memory, config, executor, .. } = &mut self.shared;
         let request_bytes = if memory.is_tight() { TIGHT_REQUEST_BYTES } else { usize::MAX };
         memory.requests.small_bytes = config.bulk.requests.small_bytes.min(request_bytes);
-        executor.jobs.bytes_max =
-            Some(JOB_BYTES_MAX.min(memory.capacity / 2).min(config.bulk.memory_bytes / JOBS_DIVISOR));
+        executor.txns.bytes_max =
+            Some(TXN_BYTES_MAX.min(memory.capacity / 2).min(config.bulk.memory_bytes / TXNS_DIVISOR));
     }
 
     /// Adjusts the share. A deficit closes slow clients, once their pace is known. Only if that would be too late, this

@@ -34,8 +34,8 @@ stats! {
     pub(crate) buffered_bytes: u64,
     /// The memory of running commands, which closing a connection does not free.
     pub(crate) running_bytes: u64,
-    /// The memory of the optimistic jobs' reads, writes and replies.
-    pub(crate) job_bytes: usize,
+    /// The memory of the optimistic transactions' reads, writes and replies.
+    pub(crate) txn_bytes: usize,
     pub(crate) accepted: u64,
     /// The number of connections that were refused, or closed before their login to make room.
     pub rejected: u64,

@@ -31,7 +31,7 @@ pub(super) struct LargeEdits<Owner, T> {
     running: Vec<Commit<Owner>>,
     /// The running commits that delay only their own partition.
     overdue: Vec<Commit<Owner>>,
-    /// In the order of arrival. Each job or connection has at most one commit here.
+    /// In the order of arrival. Each optimistic transaction or connection has at most one commit here.
     waiting: VecDeque<(Commit<Owner>, T)>,
 }
 

@@ -31,7 +31,7 @@ fn policy(backend: &Backend, kind: BatchKind) -> Policy {
     let ms = Duration::from_millis;
     match kind {
         BatchKind::Read => Policy { hold: backend.timeout, holders: 2, steps_max: 1024, pause: ms(2000) },
-        BatchKind::Job => Policy { hold: ms(1), holders: 1, steps_max: usize::MAX, pause: ms(100) },
+        BatchKind::Optimistic => Policy { hold: ms(1), holders: 1, steps_max: usize::MAX, pause: ms(100) },
         // A transaction needs three answers if it does not wait. One that started earlier would meet its locks.
         BatchKind::Transaction => {
             let hold = (backend.client.answer_time().smoothed() * 6).min(ms(100));
@@ -140,7 +140,7 @@ impl Executor {
             self.batcher.holds.push(Hold { batch: id, queue, until });
             match queue.kind {
                 BatchKind::Read => self.start_reads(backend, id, std::mem::take(&mut units), true),
-                BatchKind::Job => self.start_grouped_job(backend, id, &mut units),
+                BatchKind::Optimistic => self.start_grouped_optimistic(backend, id, &mut units),
                 BatchKind::Transaction => self.start_grouped_transaction(backend, id, &mut units),
             }
         }

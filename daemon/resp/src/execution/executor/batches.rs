@@ -1,4 +1,4 @@
-//! Decides which units share a job.
+//! Decides which units share an optimistic transaction.
 //!
 //! A *merged* commit has the writes of independent commands. These rules keep it from changing their results:
 //!
@@ -16,9 +16,9 @@ use super::Executor;
 use crate::execution::backend::Backend;
 use crate::execution::unit::Unit;
 
-/// The most uses of keys by the units of one job.
+/// The most uses of keys by the units of one transaction.
 const BATCH_KEYS_MAX: usize = 2048;
-/// The times left to the units of a job differ by at most the longest divided by this.
+/// The times left to the units of a transaction differ by at most the longest divided by this.
 const DEADLINE_SPREAD_SHARE: u32 = 4;
 
 /// What the units of a growing batch require of further ones.
@@ -46,7 +46,7 @@ impl Batch {
             anchor: self.anchor.or(anchor),
             deadline: Some(deadline),
         };
-        // A job has the earliest deadline of its units, which must not take much time from the others.
+        // A transaction has the earliest deadline of its units, which must not take much time from the others.
         let [first, own] = [deadline, unit.deadline].map(|at| at.saturating_since(backend.now));
         // Across partitions, a commit of its own would cost a unit more time than the earlier deadline does.
         let is_in_time = first.abs_diff(own) <= first.max(own) / DEADLINE_SPREAD_SHARE

@@ -1,8 +1,8 @@
 //! Sends a lone `HSET`, `SADD`, `ZADD` or push to the replicas without reading its key first
 //! (docs/internals/partitions.md#blind-writes).
 //!
-//! This is only a shortcut. If the partition declines the blind write, nothing has changed, and the unit runs as a job, which
-//! also produces every error reply.
+//! This is only a shortcut. If the partition declines the blind write, nothing has changed, and the unit runs as an
+//! optimistic transaction, which also produces every error reply.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::states::State;
 use crate::execution::backend::{Backend, Deadline, Failure, Outcome, Owner};
 use crate::execution::unit::{Done, Method, Route, Step, Unit};
 
-/// How long the writes to a key run as jobs after one of its blind writes was declined.
+/// How long the writes to a key run as optimistic transactions after one of its blind writes was declined.
 const DECLINED_TIME: Duration = Duration::from_secs(10);
 
 /// The unit's only command, if that is a function. In [`State::Direct`], such a unit is a blind write.
@@ -38,7 +38,7 @@ impl Executor {
         if !is_plain {
             return None;
         }
-        // A job can serve a blocked pop in the same commit as the push.
+        // An optimistic transaction can serve a blocked pop in the same commit as the push.
         let has_pops = self.waiters.has_lines() || !self.parking.is_empty();
         request.blind_write().filter(|write @ BlindWrite { key, .. }| {
             let may_serve_pop = has_pops && matches!(write.kind(), Type::List | Type::SortedSet);
@@ -69,10 +69,10 @@ impl Executor {
                     backend.now + DECLINED_TIME,
                     key.len(),
                 );
-                self.retry(backend, unit.for_job())
+                self.retry(backend, unit.for_txn())
             }
-            // A job's commit needs a lower feature level.
-            Err(failure) if failure.is_level_too_low() => self.retry(backend, unit.for_job()),
+            // An optimistic transaction's commit needs a lower feature level.
+            Err(failure) if failure.is_level_too_low() => self.retry(backend, unit.for_txn()),
             Ok(_) => self.finish(backend, unit, Err(Failure::Uncertain(None))),
             Err(failure) => self.fail(backend, unit, failure),
         }

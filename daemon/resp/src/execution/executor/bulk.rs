@@ -2,15 +2,15 @@
 //!
 //! Each unit runs alone, and in no queue of keys: a unit that waits for memory must not delay one that could free some.
 //!
-//! The unit's job is optimistic like any other:
+//! The unit runs as an optimistic transaction like any other:
 //!
-//! 1. It reads in pages, which must all find the same version of a collection. A job that only reads validates its keys
-//!    afterwards, so its reply is from one instant.
+//! 1. It reads in pages, which must all find the same version of a collection. A transaction that only reads validates
+//!    its keys afterwards, so its reply is from one instant.
 //! 2. After a conflict it takes a renewable latch, which each further page extends to its keys. It gives the latch up if
-//!    it must wait for memory or a read stalls, since that could be a deadlock. A job that only reads pins its
-//!    collections (`job/pins.rs`), and then lets the writers go on.
-//! 3. It searches for unacknowledged deliveries from the queues that it changes (`job/unacked.rs`), and sends a large
-//!    commit. Without a latch, a result of up to 16,000 keys and 2 MiB is an ordinary commit. A unit that only
+//!    it must wait for memory or a read stalls, since that could be a deadlock. A transaction that only reads pins its
+//!    collections (`optimistic/pins.rs`), and then lets the writers go on.
+//! 3. It searches for unacknowledged deliveries from the queues that it changes (`optimistic/unacked.rs`), and sends a
+//!    large commit. Without a latch, a result of up to 16,000 keys and 2 MiB is an ordinary commit. A unit that only
 //!    overwrites strings skips the read.
 //!
 //! The timeout applies to each request, and is at least 2.7 s. One step of the thread counts as 500 ms at most, so that a
@@ -28,7 +28,7 @@ use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 use super::Executor;
 use super::states::{State, WaitFor};
 use crate::execution::backend::{Backend, ConnectionId, Failure, Outcome, Owner, too_much_data};
-use crate::execution::job::{check_key_count, fits_bulk_entry, removed_keys};
+use crate::execution::optimistic::{check_key_count, fits_bulk_entry, removed_keys};
 use crate::execution::reservations::{RETRY_PERIOD, Wait, no_memory};
 use crate::execution::unit::{Contention, Kind, Step, Unit};
 
@@ -46,9 +46,9 @@ type Answers = Vec<(usize, Outcome)>;
 pub(crate) struct Bulk {
     /// The most that one read may return.
     pub(crate) answer_bytes: usize,
-    /// The jobs that wait for more memory, each with the answers that have arrived meanwhile.
+    /// The transactions that wait for more memory, each with the answers that have arrived meanwhile.
     pub(super) paused: BTreeMap<u64, Answers>,
-    /// When the units and jobs that wait for memory ask for it again.
+    /// When the units and transactions that wait for memory ask for it again.
     pub(super) retry_at: Option<Instant>,
 }
 
@@ -116,15 +116,15 @@ impl Executor {
         owner
     }
 
-    /// Starts the units, and continues the jobs, whose memory is available. Ends the waits that must end.
+    /// Starts the units, and continues the transactions, whose memory is available. Ends the waits that must end.
     pub(super) fn retry_reservations(&mut self, backend: &mut Backend) {
         if self.bulk.retry_at.take_if(|at| *at <= backend.now).is_none() {
             return;
         }
         for id in self.bulk.paused.keys().copied().collect::<Vec<_>>() {
             let answers = self.bulk.paused.remove(&id).unwrap_or_default();
-            self.reserve_for_job(backend, id);
-            answers.into_iter().for_each(|(part, outcome)| self.handle_job(backend, (id, part), outcome));
+            self.reserve_for_txn(backend, id);
+            answers.into_iter().for_each(|(part, outcome)| self.handle_txn(backend, (id, part), outcome));
         }
         for owner in self.states.owners(|state| matches!(state, State::Waiting(_, WaitFor::Memory(_)))) {
             if let Some(State::Waiting(unit, WaitFor::Memory(bytes))) = self.states.take(owner)
@@ -175,7 +175,7 @@ impl Executor {
                 reservation.expect(0);
             }
             let answer_bytes = if unit.is_direct() && unit.writes() { 0 } else { self.bulk.answer_bytes };
-            // The maps of a job with too many keys could exhaust the memory before the job notices.
+            // The maps of a transaction with too many keys could exhaust the memory unnoticed.
             bytes = unit.parsed_bytes()
                 + unit.key_uses().min(backend.limits.keys) * WRITTEN_KEY_BYTES
                 + unit.expected_write_bytes().max(answer_bytes);
@@ -193,43 +193,44 @@ impl Executor {
                 backend.submit(Owner::Direct(unit.owner), request, unit.deadline);
                 self.states.set(unit.owner, State::Direct(unit, None));
             }
-            Ok(None) => self.start_job(backend, vec![unit]),
+            Ok(None) => self.start_txn(backend, vec![unit]),
             Err(failure) => self.finish(backend, unit, Err(failure)),
         }
     }
 
-    /// Reserves the memory for a job's next step, if its unit has a reservation. If that must wait, the job is paused, or starts again later.
-    pub(super) fn reserve_for_job(&mut self, backend: &mut Backend, id: u64) {
-        let Some((job, mut cx)) = self.jobs.enter(backend, id) else { return };
-        let Some((reservation, bulk)) = job.units[0].reservation() else { return };
-        if !job.phase.may_abandon() {
-            return reservation.commit(job.final_bytes());
+    /// Reserves the memory for a transaction's next step, if its unit has a reservation. If that must wait, the transaction is
+    /// paused, or starts again later.
+    pub(super) fn reserve_for_txn(&mut self, backend: &mut Backend, id: u64) {
+        let Some((txn, mut cx)) = self.txns.enter(backend, id) else { return };
+        let Some((reservation, bulk)) = txn.units[0].reservation() else { return };
+        if !txn.phase.may_abandon() {
+            return reservation.commit(txn.final_bytes());
         }
-        let answer_bytes = if job.phase.is_reading() { self.bulk.answer_bytes } else { 0 };
-        let bytes = job.footprint(answer_bytes);
+        let answer_bytes = if txn.phase.is_reading() { self.bulk.answer_bytes } else { 0 };
+        let bytes = txn.footprint(answer_bytes);
         reservation.keep(bulk.request_bytes);
         let failure = match reservation.check(bytes) {
             Err(failure) => failure,
             Ok(()) if reservation.try_set(bytes) => return,
             Ok(()) => match reservation.review(cx.now) {
-                // A read is in flight already, so its job may pause only with room for the answer.
+                // A read is in flight already, so its transaction may pause only with room for the answer.
                 Wait::Continues
-                    if !job.phase.is_reading() || job.footprint(answer_bytes / 2) <= reservation.bytes() =>
+                    if !txn.phase.is_reading() || txn.footprint(answer_bytes / 2) <= reservation.bytes() =>
                 {
-                    // The unit that will free memory may be waiting for this job's keys.
-                    job.yield_latch(&mut cx);
+                    // The unit that will free memory may be waiting for this transaction's keys.
+                    txn.yield_latch(&mut cx);
                     self.bulk.retry_at.get_or_insert(cx.now + RETRY_PERIOD);
                     self.bulk.paused.entry(id).or_default();
                     return;
                 }
                 Wait::Continues | Wait::Yields => {
-                    return self.advance(backend, id, |job, _| Ok(job.restart(bytes)));
+                    return self.advance(backend, id, |txn, _| Ok(txn.restart(bytes)));
                 }
                 Wait::Ends => no_memory(),
             },
         };
         // Bulk work that makes progress must not extend a wait for memory.
-        self.states.cancelled.insert(job.units[0].owner);
-        self.end_job(backend, id, Some(failure));
+        self.states.cancelled.insert(txn.units[0].owner);
+        self.end_txn(backend, id, Some(failure));
     }
 }

@@ -17,7 +17,7 @@ use super::Executor;
 use super::blind_writes::sole_request;
 use super::states::State;
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Outcome, Owner};
-use crate::execution::job::{check_key_count, removed_keys};
+use crate::execution::optimistic::{check_key_count, removed_keys};
 use crate::execution::unit::Unit;
 
 /// Larger replies to writes are acknowledged at once, so that commands such as `GETDEL` free memory without delay.
@@ -49,7 +49,8 @@ impl Unit {
             check_key_count(keys.len(), backend.limits.keys)?;
         }
         if self.writes() {
-            // A string command must fail on a collection before anything is written. A job then finds out the type.
+            // A string command must fail on a collection before anything is written. An optimistic transaction then
+            // finds out the type.
             let ops = transaction.then.iter_mut().chain(&mut transaction.otherwise);
             ops.filter(|op| matches!(op.action, Action::Get)).for_each(|op| op.action = Action::GetNonEmpty);
         }
@@ -129,8 +130,8 @@ impl Executor {
                 self.finish(backend, unit, Ok(done))
             }
             // A failed increment has discarded the whole transaction, but in Redis the other commands take effect. One that
-            // was too large may fit a job's commit, which has no old values.
-            Ok(Answer::Executed { .. }) | Err(Failure::Declined(_)) => self.retry(backend, unit.for_job()),
+            // was too large may fit an optimistic commit, which has no old values.
+            Ok(Answer::Executed { .. }) | Err(Failure::Declined(_)) => self.retry(backend, unit.for_txn()),
             Ok(_) => self.finish(backend, unit, Err(Failure::Uncertain(None))),
             Err(failure) => self.fail(backend, unit, failure),
         }
@@ -140,9 +141,9 @@ impl Executor {
     /// Ends a unit whose operations have run, and have found this in their keys.
     #[inline]
     fn reply_from(&mut self, backend: &mut Backend, unit: Unit, results: &[OpResult]) {
-        // Only a job learns the type of an empty value.
+        // Only an optimistic transaction learns the type of an empty value.
         if unit.may_have_read_collection(results) {
-            return self.retry(backend, unit.for_job());
+            return self.retry(backend, unit.for_txn());
         }
         self.counts.lookups.note_results(results);
         let done = unit.replies(true, results);

@@ -37,7 +37,7 @@ impl Executor {
 
     /// The state of a running unit, and whether `unit` lies in the same single partition.
     fn state_of(&self, backend: &Backend, name: Name, unit: &Unit) -> Option<(&State, bool)> {
-        let Standing::Running(owner, partition) = self.jobs.sequences.standing(name) else { return None };
+        let Standing::Running(owner, partition) = self.txns.sequences.standing(name) else { return None };
         Some((self.states.all.get(&owner)?, partition.is_some() && partition == unit.sole_partition(backend)))
     }
 
@@ -50,8 +50,8 @@ impl Executor {
             }
             Some((State::Forwarded(..) | State::Delegated(..), true)) => true,
             Some((
-                State::Waiting(_, WaitFor::Keys | WaitFor::Batch(Queue { kind: BatchKind::Job, .. }))
-                | State::InJob(_),
+                State::Waiting(_, WaitFor::Keys | WaitFor::Batch(Queue { kind: BatchKind::Optimistic, .. }))
+                | State::InTxn(_),
                 true,
             )) => unit.sole_partition(backend).is_some_and(|group| backend.leads(group)),
             _ => false,
@@ -60,14 +60,14 @@ impl Executor {
 
     /// How a commit refers to a unit that is in flight as a native transaction.
     pub(super) fn direct_predecessor(&self, backend: &Backend, name: Name) -> Option<Predecessor> {
-        let Standing::Running(owner, _) = self.jobs.sequences.standing(name) else { return None };
+        let Standing::Running(owner, _) = self.txns.sequences.standing(name) else { return None };
         let State::Direct(_, op) = self.states.all.get(&owner)? else { return None };
         Some(Predecessor::new(DIRECT_LABEL, backend.client.number((*op)?)?))
     }
 
     /// The next state of a unit that must follow an earlier one. `None` once that has completed.
     pub(super) fn follow(&self, backend: &Backend, unit: &mut Unit, earlier: Name) -> Option<Next> {
-        match self.jobs.sequences.standing(earlier) {
+        match self.txns.sequences.standing(earlier) {
             Standing::Running(..) => {}
             Standing::Unknown => return Some(Next::Skip),
             Standing::Completed => {
@@ -87,8 +87,8 @@ impl Executor {
                 Next::Forward
             }
             Some((&State::Delegated(thread, _), _)) if is_open => Next::Delegate(thread),
-            _ if self.jobs.pipeline.completes(earlier) => {
-                unit.method = Method::Job;
+            _ if self.txns.pipeline.completes(earlier) => {
+                unit.method = Method::Txn;
                 Next::Queue
             }
             _ => Next::Follow(earlier),

@@ -41,7 +41,7 @@ impl Executor {
         unit.count_receivers(&mut backend.audience);
         self.counts.escalated += 1;
         // No unit follows one in the bulk lane.
-        unit.order.name.take().into_iter().for_each(|name| self.jobs.sequences.end(name, false));
+        unit.order.name.take().into_iter().for_each(|name| self.txns.sequences.end(name, false));
         // Shell scripts close their sending side after a request, and rely on one of ordinary size running to its end.
         let runs_on = unit.make_bulk().request_bytes <= REQUEST_BYTES_MAX && unit.calls().next().is_none();
         self.states.set(unit.owner, State::Escalated { runs_on });

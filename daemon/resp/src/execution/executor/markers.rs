@@ -10,34 +10,35 @@ use haystack_instrument::mutated;
 use haystack_wire::Instant;
 
 use super::Executor;
-use super::jobs::Jobs;
+use super::txns::Txns;
 use crate::execution::backend::{Backend, Failure, Owner, Reader};
-use crate::execution::job::Job;
+use crate::execution::optimistic::Txn;
 use crate::execution::snapshot::Round;
 
-/// How long a grouped job's read may take before a marker follows it, and how long a suspended script's read.
+/// How long a grouped optimistic transaction's read may take before a marker follows it, and how long a suspended
+/// script's read.
 const GROUPED_DELAY: Duration = Duration::from_millis(2);
 const DEMAND_DELAY: Duration = Duration::from_millis(20);
 
-/// When each marker is due, with its job and the number of the round that it follows.
+/// When each marker is due, with its transaction and the number of the round that it follows.
 #[derive(Debug, Default)]
 pub(super) struct Markers(BTreeSet<(Instant, u64, u32)>);
 
-fn round_of(jobs: &Jobs, id: u64, number: u32) -> Option<&Round> {
-    jobs.running.get(&id).filter(|job| job.rounds == number)?.phase.round()
+fn round_of(txns: &Txns, id: u64, number: u32) -> Option<&Round> {
+    txns.running.get(&id).filter(|txn| txn.rounds == number)?.phase.round()
 }
 
 impl Markers {
     /// Plans a marker for a round that has just begun, if others would wait with it.
-    pub(super) fn plan(&mut self, now: Instant, id: u64, job: &Job) {
+    pub(super) fn plan(&mut self, now: Instant, id: u64, txn: &Txn) {
         let delay =
-            job.phase.is_supplying().then_some(DEMAND_DELAY).or(job.is_grouped.then_some(GROUPED_DELAY));
-        self.0.extend(delay.map(|delay| (now + delay, id, job.rounds)));
+            txn.phase.is_supplying().then_some(DEMAND_DELAY).or(txn.is_grouped.then_some(GROUPED_DELAY));
+        self.0.extend(delay.map(|delay| (now + delay, id, txn.rounds)));
     }
 
     /// Forgets the oldest markers whose rounds have ended, so that they wake no thread.
-    pub(super) fn prune(&mut self, jobs: &Jobs) {
-        while self.0.first().is_some_and(|&(_, id, number)| round_of(jobs, id, number).is_none()) {
+    pub(super) fn prune(&mut self, txns: &Txns) {
+        while self.0.first().is_some_and(|&(_, id, number)| round_of(txns, id, number).is_none()) {
             self.0.pop_first();
         }
     }
@@ -46,10 +47,10 @@ impl Markers {
         self.0.first().map(|(at, ..)| *at)
     }
 
-    pub(super) fn send_due(&mut self, backend: &mut Backend, jobs: &Jobs) {
+    pub(super) fn send_due(&mut self, backend: &mut Backend, txns: &Txns) {
         while let Some(&(_, id, number)) = self.0.first().filter(|(at, ..)| *at <= backend.now) {
             self.0.pop_first();
-            if let Some(marker) = round_of(jobs, id, number).and_then(Round::marker) {
+            if let Some(marker) = round_of(txns, id, number).and_then(Round::marker) {
                 backend.submit(Owner::Marker(id, number), marker, backend.now + backend.timeout);
             }
         }
@@ -59,12 +60,12 @@ impl Markers {
 impl Executor {
     /// Gives up a round that its marker has overtaken.
     pub(crate) fn handle_marker(&mut self, backend: &mut Backend, id: u64, number: u32) {
-        if round_of(&self.jobs, id, number).is_none() || mutated!(backend, GroupedReadWaits) {
+        if round_of(&self.txns, id, number).is_none() || mutated!(backend, GroupedReadWaits) {
             return;
         }
-        if self.jobs.running[&id].is_grouped {
-            backend.cancel_reads(Reader::Job(id));
-            self.end_job(backend, id, Some(Failure::Unmergeable));
+        if self.txns.running[&id].is_grouped {
+            backend.cancel_reads(Reader::Txn(id));
+            self.end_txn(backend, id, Some(Failure::Unmergeable));
             self.resume(backend);
         } else {
             self.scripts.end_suspension(backend.now, id);

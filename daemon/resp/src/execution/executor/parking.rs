@@ -1,9 +1,9 @@
 //! Holds blocked pops briefly, so that the next push serves them in its own commit.
 //!
 //! An attempt to pop stays *parked* for 25 ms in the gateway that executes it, which may be in another daemon than its
-//! client. A job puts parked attempts directly behind a push to their key. A gateway parks its sleeping clients just
-//! before a push, and while a key is busy. It does not park them for their whole wait, because the executor would then
-//! keep popping for a daemon that has died.
+//! client. An optimistic transaction puts parked attempts directly behind a push to their key. A gateway parks its
+//! sleeping clients just before a push, and while a key is busy. It does not park them for their whole wait, because
+//! the executor would then keep popping for a daemon that has died.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -80,7 +80,7 @@ impl Parking {
         states.take_waiting(owner)
     }
 
-    /// Takes the first attempt that waits for this key, if it `fits` the push's job.
+    /// Takes the first attempt that waits for this key, if it `fits` the push's transaction.
     pub(super) fn take(
         &mut self,
         states: &mut States,
@@ -91,7 +91,7 @@ impl Parking {
         if fits(states.all.get(&owner)?.unit()?) { self.remove(states, owner) } else { None }
     }
 
-    /// Takes the attempts whose query has ended. Their key may have elements that no job here has pushed.
+    /// Takes the attempts whose query has ended. Their key may have elements that no transaction here has pushed.
     pub(super) fn handle_answer(&mut self, states: &mut States, query: u64) -> Vec<Unit> {
         let line = self.queries.swap_remove(&query).and_then(|key| self.lines.remove(&key));
         line.into_iter().flatten().filter_map(|(.., owner)| self.remove(states, owner)).collect()

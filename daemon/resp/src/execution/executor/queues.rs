@@ -4,12 +4,12 @@
 //! All queues therefore agree on the order of any two units, so no unit starves and none deadlock.
 //!
 //! Optimistic writes, and writes across partitions that are not [grouped](super::grouped_transactions), queue here. The waiting
-//! units then share one job, so a hot key has one contender per gateway.
+//! units then share one optimistic transaction, so a hot key has one contender per gateway.
 //! Reads across partitions join the queues once a validation of their keys has failed, because
 //! a latch for each reader would starve the writers.
 //!
-//! Different gateways contend only with units that are not forwarded. A job whose validation fails takes a latch on its
-//! keys, and evaluates again. For the next second, jobs on the changed keys start with a latch.
+//! Different gateways contend only with units that are not forwarded. A transaction whose validation fails takes a
+//! latch on its keys, and evaluates again. For the next second, transactions on the changed keys start with a latch.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,7 +19,8 @@ use super::states::{State, States, WaitFor};
 use crate::execution::backend::ConnectionId;
 use crate::execution::unit::Unit;
 
-/// Stands in a queue for a job that has just ended. It does not count as contention: the next unit may be of the same client.
+/// Stands in a queue for a transaction that has just ended. It does not count as contention: the next unit may be of the same
+/// client.
 const HOLDER: ConnectionId = ConnectionId(0);
 
 #[derive(Debug, Default)]
@@ -57,7 +58,7 @@ impl Queues {
         states.wait(unit, WaitFor::Keys);
     }
 
-    /// Puts the units of a running job in front of all others again. Every queue still has them in the same order.
+    /// Puts the units of a running transaction in front of all others again. Every queue still has them in the same order.
     pub(super) fn rejoin(&mut self, units: &mut [Unit]) {
         for unit in units.iter_mut().rev() {
             unit.for_each_key(|key, _| {

@@ -117,14 +117,14 @@ impl Executor {
     }
 
     pub(crate) fn handle_reads(&mut self, backend: &mut Backend, (id, part): (u64, usize), outcome: Outcome) {
-        let outcome = self.jobs.check_room(backend, self.reads.bytes).and(outcome);
+        let outcome = self.txns.check_room(backend, self.reads.bytes).and(outcome);
         let Some(batch) = self.reads.batches.get_mut(&id) else { return };
         let before = batch.values.bytes;
         let result = batch.handle_answer(backend, part, outcome);
         let goes_on = matches!(result, Ok(false));
         let after = if goes_on { batch.values.bytes } else { 0 };
         self.reads.bytes = self.reads.bytes - before + after;
-        self.jobs.bytes = self.jobs.bytes - before + after;
+        self.txns.bytes = self.txns.bytes - before + after;
         if goes_on {
             return;
         }

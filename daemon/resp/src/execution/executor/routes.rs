@@ -186,7 +186,7 @@ impl Routes {
         });
     }
 
-    /// Learns from a unit whose job here has spanned partitions, up to this slot.
+    /// Learns from a unit whose optimistic transaction here has spanned partitions, up to this slot.
     pub(super) fn handle_span(&mut self, backend: &Backend, unit: &Unit, last_slot: Slot) {
         self.renew(backend.now, unit, unit.contention.busy_keys);
         let primary = unit.primary_key().and_then(|key| backend.client.map()?.partition_of(slot_of(key)));

@@ -11,7 +11,7 @@ use haystack_wire::message::blind_write::BlindWrite;
 use super::Executor;
 use super::states::{BatchKind, Probed, Queue, State, WaitFor};
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Outcome, Reader};
-use crate::execution::job::is_contended;
+use crate::execution::optimistic::is_contended;
 use crate::execution::snapshot::{Mode, Round, Wants};
 use crate::execution::unit::{Kind, Method, Name, Route, Unit};
 
@@ -52,7 +52,7 @@ impl Executor {
         match self.decide(backend, &mut unit, stage) {
             Next::Skip => self.finish(backend, unit, Err(Failure::Skipped)),
             Next::Follow(earlier) => {
-                self.jobs.sequences.wait_for(earlier, unit.owner);
+                self.txns.sequences.wait_for(earlier, unit.owner);
                 self.states.wait(unit, WaitFor::Predecessor)
             }
             Next::Delegate(thread) => self.delegate(backend, unit, thread),
@@ -100,7 +100,7 @@ impl Executor {
             } else {
                 Next::Read
             };
-        } else if unit.method != Method::QueuedJob && !(spans && self.is_contended_read(now, unit)) {
+        } else if unit.method != Method::QueuedTxn && !(spans && self.is_contended_read(now, unit)) {
             return Next::Start;
         }
         // A write that is never sent has a known outcome, so its client can repeat it on another daemon. And one that
@@ -116,7 +116,8 @@ impl Executor {
             return Next::Probe(Probed::Keys, [silent(unit), vec![key.clone()]].concat());
         }
         if !spans && unit.is_direct() && unit.shared_mailbox().is_none() {
-            // The partition's leader orders this write fairly with the latches of jobs, so it need not queue here.
+            // The partition's leader orders this write fairly with the latches of optimistic transactions, so it need
+            // not queue here.
             return Next::Start;
         }
         if let Some(write) = self.blind_write_for(backend, unit) {
@@ -128,8 +129,8 @@ impl Executor {
         }
         let is_busy = |key: &Bytes| {
             self.queues.is_busy(key)
-                || self.jobs.pipeline.writes(key)
-                || is_contended(&self.jobs.contended, now, key)
+                || self.txns.pipeline.writes(key)
+                || is_contended(&self.txns.contended, now, key)
         };
         self.routes.choose(backend, unit, is_busy);
         if let Some((key, group)) = unit.anchor().and_then(|key| Some((key, backend.partition(key)?)))
@@ -156,7 +157,7 @@ impl Executor {
     /// Whether writers would keep invalidating a read of several partitions.
     fn is_contended_read(&self, now: Instant, unit: &Unit) -> bool {
         let mut is_found = false;
-        unit.for_each_key(|key, _| is_found |= is_contended(&self.jobs.contended, now, key));
+        unit.for_each_key(|key, _| is_found |= is_contended(&self.txns.contended, now, key));
         is_found && !matches!(unit.kind, Kind::Watch | Kind::Pipeline)
     }
 
@@ -218,7 +219,7 @@ impl Executor {
             // The client has found its keys empty, and the parking's query notices if that has changed.
             self.parking.park(backend, &mut self.states, unit);
         } else if self.queues.enter(&mut unit) {
-            match self.job_queue(backend, &unit) {
+            match self.optimistic_queue(backend, &unit) {
                 Some(queue) => self.add_to_batch(backend, unit, queue),
                 None => self.start(backend, unit),
             }
@@ -235,7 +236,7 @@ impl Executor {
         self.resume(backend);
     }
 
-    /// Queues a parked pop without starting it, so that all those of one key share a job.
+    /// Queues a parked pop without starting it, so that all those of one key share an optimistic transaction.
     pub(super) fn unpark(&mut self, mut unit: Unit) {
         unit.kind = Kind::Atomic(Vec::new());
         self.queues.enter(&mut unit);
@@ -246,13 +247,13 @@ impl Executor {
     pub(super) fn resume(&mut self, backend: &mut Backend) {
         loop {
             self.spread_news(backend);
-            if let Some(owner) = self.jobs.sequences.woken.pop_front() {
+            if let Some(owner) = self.txns.sequences.woken.pop_front() {
                 self.release_follower(backend, owner);
                 continue;
             }
             match self.next_batch(backend).map(<[Unit; 1]>::try_from) {
                 Some(Ok([unit])) => self.start(backend, unit),
-                Some(Err(units)) => self.start_job(backend, units),
+                Some(Err(units)) => self.start_txn(backend, units),
                 None => return,
             }
         }
@@ -260,6 +261,6 @@ impl Executor {
 
     #[inline]
     fn start(&mut self, backend: &mut Backend, unit: Unit) {
-        if unit.is_direct() { self.start_direct(backend, unit) } else { self.start_job(backend, vec![unit]) }
+        if unit.is_direct() { self.start_direct(backend, unit) } else { self.start_txn(backend, vec![unit]) }
     }
 }

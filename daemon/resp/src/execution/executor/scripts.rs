@@ -1,5 +1,5 @@
-//! Gives the jobs' scripts to interpreters, and bounds the time for which suspended scripts occupy those
-//! (daemon/resp/src/execution/job/demands.rs).
+//! Gives the optimistic transactions' scripts to interpreters, and bounds the time for which suspended scripts occupy
+//! those (daemon/resp/src/execution/optimistic/demands.rs).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use haystack_wire::Instant;
 
 use super::Executor;
 use crate::execution::backend::Backend;
-use crate::execution::job::Progress;
+use crate::execution::optimistic::Progress;
 use crate::execution::reservations::no_memory;
 
 /// The most demands of one batch, whose other scripts wait meanwhile. They take about 20 ms on an idle host.
@@ -20,36 +20,37 @@ const DEMANDS_MAX: u32 = 512;
 const READ_TIME_MAX: Duration = Duration::from_millis(250);
 /// After such a read, no script is suspended for this long, since many may need the same key.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Only the first jobs of a batch make demands. A crowd of jobs is served faster by reading their misses in parallel.
-const DEMANDING_JOBS_MAX: usize = 4;
+/// Only the first transactions of a batch make demands. A crowd of transactions is served faster by reading their
+/// misses in parallel.
+const DEMANDING_TXNS_MAX: usize = 4;
 
 /// A batch that an interpreter has taken.
 #[derive(Debug, Default)]
 struct Running {
-    /// Its jobs, and their numbers of scripts.
+    /// Its transactions, and their numbers of scripts.
     parts: Vec<(u64, usize)>,
     demands: u32,
-    /// While the batch is suspended, the job that reads for it, and the deadline of that read.
+    /// While the batch is suspended, the transaction that reads for it, and the deadline of that read.
     reading: Option<(u64, Instant)>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Scripts {
-    /// The jobs whose scripts no interpreter has taken.
+    /// The transactions whose scripts no interpreter has taken.
     pub(super) waiting: VecDeque<u64>,
     running: BTreeMap<u64, Running>,
     demands_paused_until: Instant,
 }
 
 impl Scripts {
-    pub(super) fn add(&mut self, job: u64, is_urgent: bool) {
-        if is_urgent { self.waiting.push_front(job) } else { self.waiting.push_back(job) }
+    pub(super) fn add(&mut self, txn: u64, is_urgent: bool) {
+        if is_urgent { self.waiting.push_front(txn) } else { self.waiting.push_back(txn) }
     }
 
-    /// Ends the wait of the batch for which this job reads.
-    pub(super) fn end_suspension(&mut self, now: Instant, job: u64) {
+    /// Ends the wait of the batch for which this transaction reads.
+    pub(super) fn end_suspension(&mut self, now: Instant, txn: u64) {
         let readings = self.running.values_mut().filter_map(|batch| batch.reading.as_mut());
-        readings.filter(|(reader, _)| *reader == job).for_each(|(_, deadline)| *deadline = now);
+        readings.filter(|(reader, _)| *reader == txn).for_each(|(_, deadline)| *deadline = now);
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
@@ -82,58 +83,59 @@ impl Executor {
         while batch.has_room()
             && let Some(id) = self.scripts.waiting.pop_front()
         {
-            let Some(job) = self.jobs.running.get_mut(&id) else { continue };
-            if job.fallbacks.is_suspect && !parts.is_empty() {
+            let Some(txn) = self.txns.running.get_mut(&id) else { continue };
+            if txn.fallbacks.is_suspect && !parts.is_empty() {
                 self.scripts.waiting.push_front(id);
             } else {
-                let may_demand = self.scripts.demands_paused_until <= now && parts.len() < DEMANDING_JOBS_MAX;
-                parts.push((id, job.add_scripts(&mut batch, now, unix_ms, may_demand)));
+                let may_demand = self.scripts.demands_paused_until <= now && parts.len() < DEMANDING_TXNS_MAX;
+                parts.push((id, txn.add_scripts(&mut batch, now, unix_ms, may_demand)));
             }
-            if job.fallbacks.is_suspect {
+            if txn.fallbacks.is_suspect {
                 break;
             }
         }
         (batch, parts)
     }
 
-    /// Each job has an interpreter to itself, and makes no demands: guesses find many keys faster.
+    /// Each transaction has an interpreter to itself, and makes no demands: guesses find many keys faster.
     ///
-    /// A job reserves its allowance only here, when an interpreter is free, so a queue of slow scripts holds no memory
-    /// (daemon/commands/src/script/allowance.rs).
+    /// A transaction reserves its allowance only here, when an interpreter is free, so a queue of slow scripts holds no
+    /// memory (daemon/commands/src/script/allowance.rs).
     fn next_bulk_scripts(
         &mut self,
         backend: &mut Backend,
         memory: &Budget,
         unix_ms: u64,
     ) -> Option<(Batch, Vec<(u64, usize)>)> {
-        // What a job can get shows only as others free their memory, since unused reservations hide uncovered bytes.
+        // What a transaction can get shows only as others free their memory, since unused reservations hide uncovered bytes.
         for id in self.bulk.paused.keys() {
-            if let Some(job) = self.jobs.running.get_mut(id).filter(|job| job.allowance.is_some()) {
-                job.size_allowance(memory);
+            if let Some(txn) = self.txns.running.get_mut(id).filter(|txn| txn.allowance.is_some()) {
+                txn.size_allowance(memory);
             }
         }
-        // A job that yields its memory may start again at once, and would yield again until the other waiters get to run.
+        // A transaction that yields its memory may start again at once, and would yield again until the other waiters get
+        // to run.
         let newest = self.last_id;
         loop {
             let waiting = &mut self.scripts.waiting;
-            waiting.retain(|id| self.jobs.running.contains_key(id));
+            waiting.retain(|id| self.txns.running.contains_key(id));
             let at = waiting.iter().position(|id| *id <= newest && !self.bulk.paused.contains_key(id))?;
             let id = waiting[at];
-            let job = self.jobs.running.get_mut(&id)?;
-            if let Some(allowance) = job.allowance {
+            let txn = self.txns.running.get_mut(&id)?;
+            if let Some(allowance) = txn.allowance {
                 let mut batch = Batch::within(allowance);
-                let count = job.add_scripts(&mut batch, backend.now, unix_ms, false);
+                let count = txn.add_scripts(&mut batch, backend.now, unix_ms, false);
                 waiting.remove(at);
                 return Some((batch, vec![(id, count)]));
             }
-            job.size_allowance(memory);
-            self.reserve_for_job(backend, id);
+            txn.size_allowance(memory);
+            self.reserve_for_txn(backend, id);
         }
     }
 
     pub(crate) fn awaits_scripts(&self, BatchId(batch): BatchId) -> bool {
         let mut parts = self.scripts.running.get(&batch).into_iter().flat_map(|it| &it.parts);
-        parts.any(|(job, _)| self.jobs.running.contains_key(job))
+        parts.any(|(txn, _)| self.txns.running.contains_key(txn))
     }
 
     pub(crate) fn handle_scripts(
@@ -147,19 +149,19 @@ impl Executor {
         let Some(Running { parts, .. }) = self.scripts.running.remove(&id) else { return };
         let is_exceeded = outcomes.as_ref().is_err_and(|reason| reason.limit == Limit::ScriptMemory);
         let gets_more =
-            self.jobs.running.get_mut(&parts[0].0).is_some_and(|job| job.end_allowance(is_exceeded));
+            self.txns.running.get_mut(&parts[0].0).is_some_and(|txn| txn.end_allowance(is_exceeded));
         if is_exceeded
             && !gets_more
-            && let Some(job) = self.jobs.running.get(&parts[0].0).filter(|job| job.has_met_shortage())
+            && let Some(txn) = self.txns.running.get(&parts[0].0).filter(|txn| txn.has_met_shortage())
         {
-            self.states.cancelled.insert(job.units[0].owner);
-            self.end_job(backend, parts[0].0, Some(no_memory()));
+            self.states.cancelled.insert(txn.units[0].owner);
+            self.end_txn(backend, parts[0].0, Some(no_memory()));
             return self.resume(backend);
         }
         if !outcomes.as_ref().is_ok_and(|outcomes| !outcomes.is_empty()) {
-            // Jobs that kept their allowances while they wait for larger ones would wait for each other. A recalled one
-            // must be given back too.
-            self.reserve_for_job(backend, parts[0].0);
+            // Transactions that kept their allowances while they wait for larger ones would wait for each other. A
+            // recalled one must be given back too.
+            self.reserve_for_txn(backend, parts[0].0);
         }
         let (outcomes, is_suspect) = match outcomes {
             Ok(outcomes) => (outcomes, false),
@@ -172,15 +174,15 @@ impl Executor {
         let mut unstarted = Vec::new();
         for (id, count) in parts {
             let own: Vec<_> = outcomes.by_ref().take(count).collect();
-            let is_final = self.jobs.running.get(&id).is_some_and(|job| job.fallbacks.is_suspect);
+            let is_final = self.txns.running.get(&id).is_some_and(|txn| txn.fallbacks.is_suspect);
             let is_aborted = |outcome: &Result<_, LimitError>| {
                 outcome.as_ref().is_err_and(|error| !error.moves_to_bulk_lane(&backend.limits))
             };
             self.counts.scripts_aborted += u64::from(is_final && own.iter().any(is_aborted));
             if !own.is_empty() {
-                self.advance(backend, id, |job, cx| job.handle_scripts(cx, own, count));
-            } else if let Some(job) = self.jobs.running.get_mut(&id) {
-                job.fallbacks.is_suspect |= is_suspect;
+                self.advance(backend, id, |txn, cx| txn.handle_scripts(cx, own, count));
+            } else if let Some(txn) = self.txns.running.get_mut(&id) {
+                txn.fallbacks.is_suspect |= is_suspect;
                 unstarted.push(id);
             }
         }
@@ -191,13 +193,13 @@ impl Executor {
     pub(crate) fn handle_demand(&mut self, backend: &mut Backend, BatchId(batch): BatchId, demand: Demand) {
         let now = backend.now;
         if let Some(batch) = self.scripts.running.get_mut(&batch).filter(|batch| batch.reading.is_none())
-            && batch.parts.iter().any(|(job, scripts)| *job == demand.job && demand.script < *scripts)
+            && batch.parts.iter().any(|(txn, scripts)| *txn == demand.txn && demand.script < *scripts)
             && batch.demands < DEMANDS_MAX
         {
             batch.demands += 1;
-            batch.reading = Some((demand.job, now + READ_TIME_MAX));
-            self.advance(backend, demand.job, |job, cx| {
-                job.handle_demand(cx, demand);
+            batch.reading = Some((demand.txn, now + READ_TIME_MAX));
+            self.advance(backend, demand.txn, |txn, cx| {
+                txn.handle_demand(cx, demand);
                 Ok(Progress::Waits)
             });
             self.resume(backend);
@@ -205,8 +207,8 @@ impl Executor {
     }
 
     pub(crate) fn poll_supply(&mut self, backend: &mut Backend, BatchId(batch): BatchId) -> Option<Supply> {
-        if let Some((job, deadline)) = self.scripts.running.get(&batch).and_then(|batch| batch.reading)
-            && self.jobs.running.get(&job).is_some_and(|job| job.phase.is_supplying())
+        if let Some((txn, deadline)) = self.scripts.running.get(&batch).and_then(|batch| batch.reading)
+            && self.txns.running.get(&txn).is_some_and(|txn| txn.phase.is_supplying())
         {
             if backend.now < deadline {
                 return None;
@@ -218,7 +220,7 @@ impl Executor {
 
     fn take_supply(&mut self, backend: &mut Backend, batch: u64) -> Supply {
         let reading = self.scripts.running.get_mut(&batch).and_then(|batch| batch.reading.take());
-        let job = reading.and_then(|(job, _)| self.jobs.running.get_mut(&job));
-        job.map(|job| job.take_supply(backend)).unwrap_or_default()
+        let txn = reading.and_then(|(txn, _)| self.txns.running.get_mut(&txn));
+        txn.map(|txn| txn.take_supply(backend)).unwrap_or_default()
     }
 }

@@ -17,10 +17,10 @@
 //!     |  |  +---- it can join other units -----> Waiting for Batch ---+--> Reading -- its batch has failed ---->+
 //!     |  +------- it cannot conflict ---------------------------------+--> Direct -- no result ---------------->+
 //!     |                                                               |                                         |
-//!     +---------- it can --> Waiting for Keys -- they are free -------+--> InJob -- no result ----------------->+
+//!     +---------- it can --> Waiting for Keys -- they are free -------+--> InTxn -- no result ----------------->+
 //!                     |        ^                                            |  ^
 //!                     |        +-- its time is up, or news --+              |  | a push takes it along
-//!                     +-- a pop of empty keys --> Waiting for Push <--------+--+ (from InJob: it has found nothing)
+//!                     +-- a pop of empty keys --> Waiting for Push <--------+--+ (from InTxn: it has found nothing)
 //! ```
 //!
 //! Every state can end the unit with its replies or a failure, except that the waits for pops and for a push end it only by
@@ -49,8 +49,8 @@ pub(super) enum State {
     Forwarded(Unit, Box<Terms>),
     /// A batch of pipelined reads owns the unit.
     Reading,
-    /// The job with this ID owns the unit.
-    InJob(u64),
+    /// The optimistic transaction with this ID owns the unit.
+    InTxn(u64),
     /// The bulk lane owns the unit, which `runs_on` if its client has closed only its sending side.
     Escalated { runs_on: bool },
 }
@@ -85,8 +85,8 @@ pub(super) struct Queue {
 pub(super) enum BatchKind {
     /// Pipelined reads across partitions (`reads.rs`).
     Read,
-    /// Short optimistic writes to separate keys (`grouped_jobs.rs`).
-    Job,
+    /// Short optimistic writes to separate keys (`grouped_optimistic.rs`).
+    Optimistic,
     /// Pipelined writes across partitions (`grouped_transactions.rs`).
     Transaction,
 }
@@ -103,7 +103,7 @@ impl State {
     pub(super) const fn unit(&self) -> Option<&Unit> {
         match self {
             Self::Waiting(unit, _) | Self::Direct(unit, _) | Self::Forwarded(unit, _) => Some(unit),
-            Self::Reading | Self::InJob(_) | Self::Delegated(..) | Self::Escalated { .. } => None,
+            Self::Reading | Self::InTxn(_) | Self::Delegated(..) | Self::Escalated { .. } => None,
         }
     }
 }

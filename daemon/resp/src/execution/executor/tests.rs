@@ -63,15 +63,15 @@ fn expect(executor: &Executor, name: &str) {
 }
 
 #[test]
-fn a_direct_read_of_an_empty_value_continues_in_a_job() {
+fn a_direct_read_of_an_empty_value_continues_in_a_txn() {
     let (executor, backend) = &mut start(Limits::SMALL);
     executor.submit(backend, unit("GET k"));
     expect(executor, "Direct");
     let empty = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
     executor.handle_direct(backend, OWNER, executed(vec![OpResult::Got(Some(empty.clone()))]));
-    expect(executor, "InJob");
+    expect(executor, "InTxn");
     let keys = vec![Observed::Present(empty)];
-    executor.handle_job(
+    executor.handle_txn(
         backend,
         (1, 0),
         Ok(Answer::Response(Response::Observed { at: Default::default(), keys })),
@@ -84,7 +84,7 @@ fn a_direct_read_of_an_empty_value_continues_in_a_job() {
 }
 
 #[test]
-fn a_write_probes_queues_runs_in_a_job_and_escalates() {
+fn a_write_probes_queues_runs_in_a_txn_and_escalates() {
     let (executor, backend) = &mut start(Limits::SMALL);
     executor.submit(backend, Unit { owner: ConnectionId(2), ..unit("HSETNX k a 1") });
     backend.health.is_out_of_touch = true;
@@ -93,8 +93,8 @@ fn a_write_probes_queues_runs_in_a_job_and_escalates() {
     executor.handle_probe(backend, (OWNER, 2, 0), absent(1));
     expect(executor, "Keys");
     executor.cancel(backend, ConnectionId(2));
-    expect(executor, "InJob");
-    executor.handle_job(backend, (3, 0), Err(Failure::too_large(&backend.limits)));
+    expect(executor, "InTxn");
+    executor.handle_txn(backend, (3, 0), Err(Failure::too_large(&backend.limits)));
     expect(executor, "Escalated");
 
     let (lane, lane_backend) = &mut start(Limits::large(TIMEOUT, 1 << 20));
@@ -102,8 +102,8 @@ fn a_write_probes_queues_runs_in_a_job_and_escalates() {
     let owner = lane.accept(lane_backend, *unit);
     assert!(matches!(lane.states.all[&owner], State::Waiting(_, WaitFor::Memory(_))));
     lane.handle_timeout(lane_backend);
-    lane.handle_job(lane_backend, (2, 0), absent(1));
-    lane.handle_job(lane_backend, (2, 0), executed(Vec::new()));
+    lane.handle_txn(lane_backend, (2, 0), absent(1));
+    lane.handle_txn(lane_backend, (2, 0), executed(Vec::new()));
     let Some(Transfer::Done(_, done)) = lane.escalations.outbox.pop_front() else { panic!("no result") };
     executor.handle_bulk_result(OWNER, done);
     expect(executor, "Ok(Replies([Integer(1)]))");
@@ -119,7 +119,7 @@ fn a_declined_unit_runs_here_and_an_overdue_one_does_not_queue() {
         OWNER,
         Ok(Answer::Forwarded(Report::Declined(Decline::Other).encode(), None)),
     );
-    expect(executor, "InJob");
+    expect(executor, "InTxn");
     executor.submit(backend, Unit { owner: ConnectionId(2), deadline: NOW, ..unit("HSET k b 1") });
     assert!(matches!(
         executor.done.pop_front(),
@@ -143,7 +143,7 @@ fn a_push_waits_until_the_pop_that_it_wakes_is_parked() {
     executor.submit(backend, Unit { kind: Kind::Lingering(NOW + TIMEOUT), ..pop });
     expect(executor, "Push");
     executor.admit_pushes(backend);
-    assert!(matches!(executor.states.all[&push], State::InJob(1)));
+    assert!(matches!(executor.states.all[&push], State::InTxn(1)));
     executor.handle_parking(backend, 2);
     expect(executor, "Keys");
 }
@@ -182,17 +182,17 @@ fn a_unit_runs_again_until_its_leader_knows_the_feature_level() {
     expect(executor, "Ok(Replies([Integer(1)]))");
 
     executor.submit(backend, unit("HSETNX k a 1"));
-    executor.handle_job(backend, (1, 0), Err(Failure::level_too_low()));
-    executor.handle_job(backend, (2, 0), absent(1));
-    executor.handle_job(backend, (2, 0), Err(Failure::level_too_low()));
-    executor.handle_job(backend, (3, 0), absent(1));
-    executor.handle_job(backend, (3, 0), executed(Vec::new()));
+    executor.handle_txn(backend, (1, 0), Err(Failure::level_too_low()));
+    executor.handle_txn(backend, (2, 0), absent(1));
+    executor.handle_txn(backend, (2, 0), Err(Failure::level_too_low()));
+    executor.handle_txn(backend, (3, 0), absent(1));
+    executor.handle_txn(backend, (3, 0), executed(Vec::new()));
     expect(executor, "Ok(Replies([Integer(1)]))");
 
     executor.forward(backend, unit("HSETNX k a 1"), false);
     executor.handle_report(backend, OWNER, Err(Failure::level_too_low()));
-    expect(executor, "InJob");
+    expect(executor, "InTxn");
     backend.now = NOW + TIMEOUT;
-    executor.handle_job(backend, (4, 0), Err(Failure::level_too_low()));
+    executor.handle_txn(backend, (4, 0), Err(Failure::level_too_low()));
     expect(executor, "Err(Unavailable(");
 }

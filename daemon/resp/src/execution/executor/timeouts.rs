@@ -103,7 +103,7 @@ impl Executor {
             return;
         }
         self.activity.answers.retain(|_, (until, _)| now < *until);
-        let running = self.jobs.running.values().flat_map(|job| &job.units).chain(self.reads.units());
+        let running = self.txns.running.values().flat_map(|txn| &txn.units).chain(self.reads.units());
         let mut partitions = SortedMap::new();
         for unit in running.chain(self.states.all.values().filter_map(State::unit)) {
             if is_late(backend, unit) {

@@ -6,9 +6,9 @@
 //! # Lines
 //!
 //! A *line* holds the sleeping clients of one key and type, with an estimate of the key's length. The gateway wakes as
-//! many clients as there are elements. Their attempts share a job, and correct the estimate. All readers of a stream wake
-//! together, but each consumer group has its own line, whose estimate is its undelivered entries. A client whose attempt
-//! fails leaves its lines until it retries, so that its unavailable partition does not delay others.
+//! many clients as there are elements. Their attempts share an optimistic transaction, and correct the estimate. All
+//! readers of a stream wake together, but each consumer group has its own line, whose estimate is its undelivered entries.
+//! A client whose attempt fails leaves its lines until it retries, so that its unavailable partition does not delay others.
 //!
 //! # The `Wait` query
 //!
@@ -46,7 +46,7 @@ const BYTES_PER_WAIT_MS: usize = 32 << 10;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before a failed query is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The most pops that one key starts at a time. They fit one job.
+/// The most pops that one key starts at a time. They fit one transaction.
 const ATTEMPTS_MAX: u64 = 256;
 /// How long an attempt stays parked. It must be short, since the executor cannot tell whether its client is still there.
 pub(crate) const LINGER_TIME: Duration = Duration::from_millis(25);
@@ -232,7 +232,7 @@ impl Waiters {
         }
     }
 
-    /// Notes the writes of one of this gateway's jobs, which wake clients without the leader's help.
+    /// Notes the writes of one of this gateway's transactions, which wake clients without the leader's help.
     pub(super) fn handle_commit<'a>(
         &mut self,
         now: Instant,

@@ -16,7 +16,8 @@ const KEYS_MAX: usize = 1024;
 const SELECTIONS_MAX: usize = 4096;
 /// The most requests in flight.
 const WINDOW: usize = 4;
-/// After a longer answer, one request is in flight at a time. A job reserves memory for only one long answer.
+/// After a longer answer, one request is in flight at a time. An optimistic transaction reserves memory for only one
+/// long answer.
 const SHORT_ANSWER_BYTES: usize = 2 << 20;
 /// After an answer was too large, pages have this many times fewer keys.
 const DIVISOR: usize = 8;

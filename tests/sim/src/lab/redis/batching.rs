@@ -104,7 +104,8 @@ fn run(seed: u64, batches: bool, mutations: Mutations) -> Result<(Results, [usiz
     Ok((results, changes))
 }
 
-/// A job commits only the commands before one that must go to the bulk lane. The rest of the pipeline must still run.
+/// An optimistic transaction commits only the commands before one that must go to the bulk lane. The rest of the
+/// pipeline must still run.
 pub(crate) fn a_pipeline_that_commits_in_parts(seed: u64, mutations: Mutations) -> Check {
     let mut bulk = default_bulk();
     bulk.small.edited_rows = 2;

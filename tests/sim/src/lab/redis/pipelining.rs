@@ -182,7 +182,7 @@ fn write_from_outside(mut pipeline: CommitPipeline) -> Check {
             let count = succeed(&mut io, vec![command("INCR {b}count")]).await?;
             replies.borrow_mut().add_count(&count)
         });
-        // For a second after a conflict, jobs take latches instead of pipelining their commits.
+        // For a second after a conflict, optimistic transactions take latches instead of pipelining their commits.
         pipeline.sim.pass(1_300 * MILLIS)?;
     }
     pipeline.finish()

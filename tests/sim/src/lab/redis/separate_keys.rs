@@ -55,8 +55,8 @@ pub(crate) fn writes_to_separate_keys(seed: u64, mutations: Mutations) -> Check 
 }
 
 /// A gateway locks some keys, and then hears nothing. The locks land before, between and after the reads and the commit of
-/// a shared job. Only the units on the locked keys may wait for them.
-pub(crate) fn a_locked_key_in_a_grouped_job(seed: u64, mutations: Mutations) -> Check {
+/// a shared optimistic transaction. Only the units on the locked keys may wait for them.
+pub(crate) fn a_locked_key_in_a_group_commit(seed: u64, mutations: Mutations) -> Check {
     const STALL: u64 = 400 * MILLIS;
     let mut sim = start(seed, 2, mutations)?;
     let writer = sim.world.leading_host();

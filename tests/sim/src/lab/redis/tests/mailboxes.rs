@@ -127,9 +127,9 @@ fn waiting_subscribers_get_exactly_the_messages_that_follow_their_commands() {
     }
 }
 
-/// Scripts in database 2 publish the values of a counter. They share jobs with transactions that also use database 0.
+/// Scripts in database 2 publish the values of a counter. They share commits with transactions that also use database 0.
 #[test]
-fn a_shared_job_keeps_the_messages_of_a_database_in_order() {
+fn a_shared_txn_keeps_the_messages_of_a_database_in_order() {
     const ROUNDS: usize = 40;
     let mut scenario = scenario(0, 2, Mutations::none());
     // The subscriber's gateway stalls, so no publisher may depend on it.

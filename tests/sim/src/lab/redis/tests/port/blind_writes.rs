@@ -8,7 +8,7 @@ fn blind_writes(store: &Store) -> u64 {
 }
 
 #[test]
-fn blind_writes_have_the_replies_and_the_effects_of_jobs() {
+fn blind_writes_have_the_replies_and_the_effects_of_txns() {
     let store = Store::start();
     let direct = &mut store.raw(0);
     let queued = &mut store.raw(1);
@@ -56,7 +56,7 @@ fn a_blind_write_inherits_nothing_from_an_expired_key() {
 }
 
 #[test]
-fn a_hot_key_takes_blind_writes_unless_they_would_invalidate_jobs() {
+fn a_hot_key_takes_blind_writes_unless_they_would_invalidate_txns() {
     for (other, expected) in [("HSET hot other 1", 600..601), ("HINCRBY hot other 1", 0..30)] {
         let store = Store::start();
         store.concurrently(12, async |client| {
@@ -72,7 +72,7 @@ fn a_hot_key_takes_blind_writes_unless_they_would_invalidate_jobs() {
 }
 
 #[test]
-fn a_push_for_a_blocked_client_runs_as_a_job() {
+fn a_push_for_a_blocked_client_runs_as_a_txn() {
     let store = Store::start();
     let consumer = &mut store.raw(0);
     let producer = &mut store.raw(1);

@@ -1,8 +1,8 @@
-//! Ends a job: commits its writes and messages, or validates its reads.
+//! Ends an optimistic transaction: commits its writes and messages, or validates its reads.
 //!
-//! A commit tests the version of each key that the job has read. Two additions to the native protocol close the gaps in
-//! that test. `Touch` changes an expiry and the version together, so that the version covers both. `Observe` reports
-//! since when a key has been absent, and a guard extends that check up to the commit.
+//! A commit tests the version of each key that the optimistic transaction has read. Two additions to the native
+//! protocol close the gaps in that test. `Touch` changes an expiry and the version together, so that the version covers
+//! both. `Observe` reports since when a key has been absent, and a guard extends that check up to the commit.
 //!
 //! # Guards
 //!
@@ -14,9 +14,9 @@
 //! - An unapplied entry of another write or transaction may set a key.
 //!
 //! The guard is not logged, yet it holds through a change of leader, because an entry is decided only together with those
-//! before it. After a refusal, the job takes a latch and reads again, and that read decides whether `EXEC` aborts.
-//! Replicas remember removals in hash buckets (`daemon/store/src/removals.rs`), so an untouched key can appear changed
-//! after a collision, or after the leader has loaded a snapshot or checkpoint.
+//! before it. After a refusal, the optimistic transaction takes a latch and reads again, and that read decides whether
+//! `EXEC` aborts. Replicas remember removals in hash buckets (`daemon/store/src/removals.rs`), so an untouched key can
+//! appear changed after a collision, or after the leader has loaded a snapshot or checkpoint.
 
 use bytes::Bytes;
 use haystack_client_core::data::{Absences, Answer, Commit};
@@ -30,14 +30,14 @@ use haystack_wire::message::latch::CommitOptions;
 
 use super::bulk::fits_entry;
 use super::receipts::receipts;
-use super::{Context, Job, JobResult, Phase, Progress, Purpose};
+use super::{Context, Phase, Progress, Purpose, Txn, TxnResult};
 use crate::execution::backend::{Failure, Outcome, Owner, Reader};
 use crate::execution::snapshot::{Mode, Round, Seen, Wants};
 use crate::execution::unit::{Done, Unit};
 
-impl Job {
+impl Txn {
     /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
-    pub(super) fn conclude(&mut self, cx: &mut Context<'_>) -> JobResult {
+    pub(super) fn conclude(&mut self, cx: &mut Context<'_>) -> TxnResult {
         if self.policy().reserves_memory && self.evaluation.buffer.meter.is_void() {
             return self.restart_with_more();
         }
@@ -106,8 +106,8 @@ impl Job {
         self.evaluation.buffer.changes(|key| self.inputs.seen[key].item.is_some())
     }
 
-    /// Commits these writes and the job's messages, or validates its reads if there are none.
-    pub(super) fn commit(&mut self, cx: &mut Context<'_>, then: Vec<Op>) -> JobResult {
+    /// Commits these writes and the transaction's messages, or validates its reads if there are none.
+    pub(super) fn commit(&mut self, cx: &mut Context<'_>, then: Vec<Op>) -> TxnResult {
         if self.policy().reserves_memory
             && let Some(progress) = self.reserve_end()?
         {
@@ -124,7 +124,7 @@ impl Job {
             if self.scopes.is_empty() && (self.attempt.is_atomic || is_silent) {
                 return Ok(Progress::Done);
             }
-            // Behind predecessors, a commit of the conditions alone validates the reads, and lets the next job start.
+            // Behind predecessors, a commit of the conditions alone validates the reads, and lets the next transaction start.
             if !self.attempt.link.has_predecessors() {
                 let wants = Wants::versions_of(self.unisolated().map(|(key, _)| key));
                 return Ok(self.begin_round(cx, Mode::Confirmed, wants, Purpose::Validate));
@@ -142,12 +142,12 @@ impl Job {
         if publishes { self.commit_and_post(cx, transaction) } else { self.submit(cx, transaction) }
     }
 
-    /// The keys that were read outside the job's scopes.
+    /// The keys that were read outside the transaction's scopes.
     fn unisolated(&self) -> impl Iterator<Item = (&Bytes, &Seen)> {
         self.inputs.seen.iter().filter(|(key, _)| !self.scopes.covers(key))
     }
 
-    fn commit_and_post(&mut self, cx: &mut Context<'_>, mut transaction: Transaction) -> JobResult {
+    fn commit_and_post(&mut self, cx: &mut Context<'_>, mut transaction: Transaction) -> TxnResult {
         add_post(
             &mut transaction,
             &self.evaluation.buffer.outbox.publications,
@@ -191,7 +191,7 @@ impl Job {
             .collect()
     }
 
-    pub(super) fn submit(&mut self, cx: &mut Context<'_>, mut transaction: Transaction) -> JobResult {
+    pub(super) fn submit(&mut self, cx: &mut Context<'_>, mut transaction: Transaction) -> TxnResult {
         if self.policy().commits_in_parts && self.needs_large_commit(&transaction) {
             return Ok(self.submit_large(cx, transaction));
         }
@@ -218,17 +218,17 @@ impl Job {
             return Ok(self.abandon());
         };
         let absences = if mutated!(cx.backend, WatchUnguarded) { Absences::new() } else { self.absences() };
-        // An optimistic commit does not wait for other partitions' keys, and the job takes a latch instead.
+        // An optimistic commit does not wait for other partitions' keys, and the transaction takes a latch instead.
         let is_optimistic = cx.backend.forwards() && absences.is_empty() || !receipts.is_empty();
         let is_overwrite = self.fallbacks.found_store_full && self.inputs.only_overwrites(&transaction.then);
         let commit = Commit { transaction, options, absences, receipts, after, is_optimistic, is_overwrite };
-        let op = cx.backend.commit(Owner::Part(Reader::Job(self.id), 0), commit, self.deadline);
+        let op = cx.backend.commit(Owner::Part(Reader::Txn(self.id), 0), commit, self.deadline);
         self.phase = Phase::Committing;
         self.lead(cx, op.filter(|_| may_pipeline));
         Ok(Progress::Waits)
     }
 
-    pub(super) fn on_committed(&mut self, cx: &mut Context<'_>, outcome: Outcome) -> JobResult {
+    pub(super) fn on_committed(&mut self, cx: &mut Context<'_>, outcome: Outcome) -> TxnResult {
         // A split has separated the keys of a move.
         if matches!(outcome, Err(Failure::Split)) && self.inputs.limits.allows_moves {
             return self.copy_instead(cx);
@@ -278,7 +278,7 @@ impl Job {
         }
     }
 
-    pub(super) fn on_validated(&mut self, cx: &mut Context<'_>, round: &Round) -> JobResult {
+    pub(super) fn on_validated(&mut self, cx: &mut Context<'_>, round: &Round) -> TxnResult {
         if !Self::note_changes(cx, self.unisolated(), round) {
             self.check_scopes(cx)
         } else if (self.policy().commits_in_parts || self.latch.is_held() && self.absences().is_empty())

@@ -1,7 +1,8 @@
 //! Postpones reads from partitions that may be unavailable, since only a wrong guess may have asked for them
 //! (daemon/commands/src/script/guesses.rs).
 //!
-//! The next pass misses a postponed key again if it still uses it. The job waits for it once nothing else is missing.
+//! The next pass misses a postponed key again if it still uses it. The optimistic transaction waits for it once nothing
+//! else is missing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,24 +10,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_commands::limits::KEYS_MAX;
 
-use super::{Context, Job, JobResult, Phase, Purpose};
+use super::{Context, Phase, Purpose, Txn, TxnResult};
 use crate::execution::backend::{Backend, Reader};
 
 /// A partition counts as stalled if it takes this much longer than the others, in addition to its usual time.
 const STRAGGLER_TIME: Duration = Duration::from_millis(200);
-/// A job postpones no keys once it has its limit divided by this, or after so many passes.
+/// A transaction postpones no keys once it has its limit divided by this, or after so many passes.
 const POSTPONING_KEYS_SHARE: usize = 4;
 const POSTPONING_PASSES_MAX: u32 = 32;
 
-impl Job {
-    /// The guess for a postponed key can keep a loop from ending, so the job must read the key before it reaches a limit.
+impl Txn {
+    /// The guess for a postponed key can keep a loop from ending, so the transaction must read the key before it reaches
+    /// a limit.
     fn may_postpone_keys(&self) -> bool {
         let keys_max = self.inputs.limits.probed_keys.min(KEYS_MAX) / POSTPONING_KEYS_SHARE;
         self.attempt.passes <= POSTPONING_PASSES_MAX
             && self.inputs.needs.len() + self.evaluation.buffer.misses.needs.len() <= keys_max
     }
 
-    /// Whether a partly answered read of misses has stalled, and only on keys that the job may not need.
+    /// Whether a partly answered read of misses has stalled, and only on keys that the transaction may not need.
     pub(in crate::execution) fn has_stragglers(&self, backend: &Backend) -> bool {
         let Phase::Reading(round, Purpose::Supplement) = &self.phase else { return false };
         !self.policy().reads_in_pages
@@ -38,11 +40,11 @@ impl Job {
     }
 
     /// Starts the next pass with the keys that were answered.
-    pub(in crate::execution) fn skip_stragglers(&mut self, cx: &mut Context<'_>) -> JobResult {
+    pub(in crate::execution) fn skip_stragglers(&mut self, cx: &mut Context<'_>) -> TxnResult {
         let Phase::Reading(round, Purpose::Supplement) = std::mem::take(&mut self.phase) else {
-            unreachable!("the job has stragglers")
+            unreachable!("the transaction has stragglers")
         };
-        cx.backend.cancel_reads(Reader::Job(self.id));
+        cx.backend.cancel_reads(Reader::Txn(self.id));
         let skipped: BTreeSet<Bytes> = round.unanswered().cloned().collect();
         let misses = &mut self.evaluation.buffer.misses;
         let answered = misses.needs.keys().zip(round.seen).filter(|(key, _)| !skipped.contains(*key));
@@ -71,7 +73,7 @@ impl Job {
         }
     }
 
-    /// Drops the job's first listings if it has missed keys too, since a listing needs every partition.
+    /// Drops the transaction's first listings if it has missed keys too, since a listing needs every partition.
     pub(super) fn postpone_listings(&mut self) {
         let misses = &mut self.evaluation.buffer.misses;
         if self.inputs.listings.is_empty() && !misses.listings.is_empty() && !misses.needs.is_empty() {

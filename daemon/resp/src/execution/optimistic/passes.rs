@@ -1,10 +1,10 @@
-//! Evaluates a job in passes: runs its scripts, and reads what each pass has missed.
+//! Evaluates an optimistic transaction in passes: runs its scripts, and reads what each pass has missed.
 //!
-//! A script that misses a contended key starts over in that key's queue, and then shares jobs and latches as if it had
-//! declared the key. After a conflict, a script without declared keys does the same for the keys that it missed first.
+//! A script that misses a contended key starts over in that key's queue, and then shares transactions and latches as if it
+//! had declared the key. After a conflict, a script without declared keys does the same for the keys that it missed first.
 //!
-//! A job's first two latches omit its other discovered keys. Those often derive from the contended key, as the key of a
-//! queue's next task does from a counter. A waiter that reserved them would block the holder of the counter.
+//! A transaction's first two latches omit its other discovered keys. Those often derive from the contended key, as the
+//! key of a queue's next task does from a counter. A waiter that reserved them would block the holder of the counter.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,20 +20,20 @@ use haystack_wire::message::rows::Select;
 use super::evaluation::Evaluation;
 use super::inputs::Supplement;
 use super::lister::Lister;
-use super::{Context, Job, JobResult, Phase, Progress, Purpose, check_key_count, is_contended};
+use super::{Context, Phase, Progress, Purpose, Txn, TxnResult, check_key_count, is_contended};
 use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::snapshot::{Mode, Seen, Wants};
 use crate::execution::task::{self, Task};
 use crate::execution::unit::Unit;
 
-/// A job commits its finished commands once interpreters have interrupted a pass this often. They do so after 5 ms of
-/// processor time, so unlike a limit on the elapsed time, this does not shrink the jobs of an overloaded host.
+/// A transaction commits its finished commands once interpreters have interrupted a pass this often. They do so after 5 ms
+/// of processor time, so unlike a limit on the elapsed time, this does not shrink the transactions of an overloaded host.
 const INTERRUPTIONS_MAX: u32 = 8;
 /// It also does so after this time, so that it does not outlast its latch.
 const EVALUATION_TIME_MAX: Duration = Duration::from_millis(150);
-/// A grouped job gives up after this many passes, since one of its units is then delaying the others.
+/// A grouped transaction gives up after this many passes, since one of its units is then delaying the others.
 const GROUPED_PASSES_MAX: u32 = 2;
-/// After this many passes, a job commits the commands that miss no data, so that they do not wait for the others.
+/// After this many passes, a transaction commits the commands that miss no data, so that they do not wait for the others.
 const SHARED_PASSES_MAX: u32 = 6;
 /// After this many passes, scripts [imitate](Guessing::Imitation) earlier replies.
 const PASSES_BEFORE_IMITATION: u32 = 4;
@@ -53,13 +53,13 @@ pub(super) fn read_rows_ahead(needs: &mut Needs, round: u32, least: u32) {
     }
 }
 
-impl Job {
+impl Txn {
     pub(super) fn begin_evaluation(
         &mut self,
         cx: &mut Context<'_>,
         seen: Vec<Seen>,
         is_atomic: bool,
-    ) -> JobResult {
+    ) -> TxnResult {
         self.inputs.reset(&self.units, seen);
         self.inputs.may_have_unacked = cx.backend.redelivers;
         self.inputs.outbox.classes = cx.backend.audience.classes();
@@ -70,22 +70,22 @@ impl Job {
     }
 
     /// Evaluates the units again, on the same inputs.
-    pub(super) fn repeat_pass(&mut self, cx: &mut Context<'_>) -> JobResult {
+    pub(super) fn repeat_pass(&mut self, cx: &mut Context<'_>) -> TxnResult {
         self.evaluation.repeat(&self.inputs, false);
         self.evaluate(cx)
     }
 
-    pub(super) fn evaluate(&mut self, cx: &mut Context<'_>) -> JobResult {
+    pub(super) fn evaluate(&mut self, cx: &mut Context<'_>) -> TxnResult {
         self.attempt.pass_start = cx.now;
         self.attempt.interruptions = 0;
-        if self.metered(|job| job.evaluation.advance(&job.units, &job.inputs)) {
+        if self.metered(|txn| txn.evaluation.advance(&txn.units, &txn.inputs)) {
             self.conclude(cx)
         } else {
             Ok(Progress::Calls)
         }
     }
 
-    /// Adds the scripts that the job waits for to an interpreter's batch, and returns how many it added.
+    /// Adds the scripts that the transaction waits for to an interpreter's batch, and returns how many it added.
     pub(in crate::execution) fn add_scripts(
         &mut self,
         batch: &mut Batch,
@@ -108,7 +108,7 @@ impl Job {
             // Further calls of a script guess at first, so that one read serves the misses of all.
             let demands =
                 if hashes.insert(call.hash) || guessing == Guessing::Imitation { allowed } else { 0 };
-            call.scope.quota = Quota { job: self.id, script, demands };
+            call.scope.quota = Quota { txn: self.id, script, demands };
             call.scope.context.unix_ms = unix_ms;
             call.scope.seed = seed;
             call.scope.guessing = guessing;
@@ -130,7 +130,7 @@ impl Job {
         cx: &mut Context<'_>,
         outcomes: Vec<Result<Outcome, LimitError>>,
         sent: usize,
-    ) -> JobResult {
+    ) -> TxnResult {
         self.attempt.effort.end(cx.now);
         self.attempt.interruptions += u32::from(outcomes.len() < sent);
         let may_stop = self.attempt.interruptions >= INTERRUPTIONS_MAX
@@ -140,9 +140,9 @@ impl Job {
                 return Ok(Progress::Calls);
             }
             self.fallbacks.is_suspect &= outcome.is_ok();
-            let has_ended = self.metered(|job| {
-                job.evaluation.handle_script(&job.units, outcome);
-                job.evaluation.advance(&job.units, &job.inputs)
+            let has_ended = self.metered(|txn| {
+                txn.evaluation.handle_script(&txn.units, outcome);
+                txn.evaluation.advance(&txn.units, &txn.inputs)
             });
             if has_ended {
                 return self.conclude(cx);
@@ -156,7 +156,7 @@ impl Job {
     }
 
     /// Reads what the finished pass has missed.
-    pub(super) fn supplement(&mut self, cx: &mut Context<'_>) -> JobResult {
+    pub(super) fn supplement(&mut self, cx: &mut Context<'_>) -> TxnResult {
         self.attempt.passes += 1;
         if self.is_grouped && self.attempt.passes > GROUPED_PASSES_MAX {
             return Ok(self.abandon());
@@ -173,8 +173,8 @@ impl Job {
         {
             return Err(*failure);
         }
-        // Without guesses, each key takes a pass. The job gets a second chance, since another job's script or a single
-        // wrong guess may have caused the suspicion.
+        // Without guesses, each key takes a pass. The transaction gets a second chance, since another transaction's
+        // script or a single wrong guess may have caused the suspicion.
         if self.fallbacks.is_suspect {
             self.fallbacks.is_suspect = std::mem::replace(&mut self.fallbacks.was_suspect, true);
         }
@@ -193,19 +193,19 @@ impl Job {
         }
     }
 
-    /// Sends the lister's next request, or continues the job once all listings are read.
+    /// Sends the lister's next request, or continues the transaction once all listings are read.
     pub(super) fn list(
         &mut self,
         cx: &mut Context<'_>,
         (lister, mut task): (Lister, Task<Result<(), Failure>>),
         answer: Option<(usize, task::Outcome)>,
-    ) -> JobResult {
+    ) -> TxnResult {
         let before = lister.results.read().bytes;
-        let calls = (|tag| Owner::Part(Reader::Job(self.id), tag), self.deadline);
+        let calls = (|tag| Owner::Part(Reader::Txn(self.id), tag), self.deadline);
         let ended = task.resume(cx.backend, calls, answer).transpose()?;
         self.read_bytes += lister.results.read().bytes - before;
         if self.read_bytes + lister.status.read().bytes > self.inputs.limits.result_bytes {
-            cx.backend.cancel_reads(Reader::Job(self.id));
+            cx.backend.cancel_reads(Reader::Txn(self.id));
             return Err(Failure::too_large(&self.inputs.limits));
         }
         if ended.is_none() {
@@ -223,8 +223,9 @@ impl Job {
         }
     }
 
-    /// Runs a script again in a new job if it has exceeded a limit, since guesses make it read keys that it may not need.
-    pub(super) fn retry_without_guesses(&mut self, failure: Failure) -> JobResult {
+    /// Runs a script again in a new transaction if it has exceeded a limit, since guesses make it read keys that it may
+    /// not need.
+    pub(super) fn retry_without_guesses(&mut self, failure: Failure) -> TxnResult {
         match (&mut self.units[..], &failure) {
             // The bulk lane can afford to read the keys that wrong guesses have added.
             (_, Failure::Refused(error)) if error.moves_to_bulk_lane(&self.inputs.limits) => Err(failure),
@@ -245,7 +246,7 @@ impl Job {
         }
     }
 
-    fn read_missed(&mut self, cx: &mut Context<'_>) -> JobResult {
+    fn read_missed(&mut self, cx: &mut Context<'_>) -> TxnResult {
         self.postpone_misses(cx.backend);
         if self.evaluation.buffer.misses.needs.keys().any(|key| self.would_stall(cx, key))
             && !mutated!(cx.backend, LatchKeptWhileStalled)
@@ -298,7 +299,7 @@ impl Job {
     }
 
     /// Continues with the state that was read for each missed key.
-    pub(super) fn add_missed(&mut self, cx: &mut Context<'_>, mut read: Vec<Seen>) -> JobResult {
+    pub(super) fn add_missed(&mut self, cx: &mut Context<'_>, mut read: Vec<Seen>) -> TxnResult {
         self.attempt.effort.end(cx.now);
         let misses = std::mem::take(&mut self.evaluation.buffer.misses);
         self.follow(cx, misses.needs.keys().zip(&mut read));

@@ -1,8 +1,8 @@
-//! Reads the listings that a job's pass has missed, one request at a time.
+//! Reads the listings that an optimistic transaction's pass has missed, one request at a time.
 //!
 //! A latch on [scopes](super::scopes) keeps the listings valid. Below the feature level of scopes, nothing does. After
-//! a conflict the job then keeps its listings, since new ones could bring keys that its latch does not cover, and
-//! conflict again. It repeats them only if a declared key has changed.
+//! a conflict the transaction then keeps its listings, since new ones could bring keys that its latch does not cover,
+//! and conflict again. It repeats them only if a declared key has changed.
 
 use std::collections::BTreeSet;
 
@@ -17,14 +17,14 @@ use crate::execution::keyspace::Keyspace;
 use crate::execution::scan::{Goal, Status, Walk};
 use crate::execution::task::{Io, Task};
 
-/// A page of `SCAN` examines at least this many keys, since all requests of a job share one timeout.
+/// A page of `SCAN` examines at least this many keys, since all requests of a transaction share one timeout.
 const PAGE_KEYS_MIN: usize = 256;
 /// A script that asks for a second page is probably in a loop. It gets this many more pages for each one read so far.
 const PAGES_AHEAD: usize = 3;
 
 #[derive(Clone, Debug)]
 pub(in crate::execution) struct Lister {
-    /// The job's earlier listings, and the finished ones.
+    /// The transaction's earlier listings, and the finished ones.
     pub(super) results: Locked<Listings>,
     /// The status of the unfinished listing.
     pub(super) status: Locked<Status>,

@@ -1,25 +1,26 @@
 //! Makes a unit's listings take effect at the same instant as its reads and writes.
 //!
-//! The set of keys has no version that a commit could test. A job that lists therefore moves to the bulk lane, and keeps
-//! other writers out of its *scopes*: a database and the literal prefix of each pattern.
+//! The set of keys has no version that a commit could test. An optimistic transaction that lists therefore moves to the
+//! bulk lane, and keeps other writers out of its *scopes*: a database and the literal prefix of each pattern.
 //!
-//! 1. The job takes a latch on its scopes and known keys, one partition after another in slot order. Each leader grants
-//!    it once the earlier writes are applied and the scopes have no locks (daemon/core/src/group/latches/scopes.rs).
-//! 2. The job lists, reads and evaluates. If it needs another scope, or a busy key outside its latch, it starts again.
+//! 1. The transaction takes a latch on its scopes and known keys, one partition after another in slot order. Each leader
+//!    grants it once the earlier writes are applied and the scopes have no locks (daemon/core/src/group/latches/scopes.rs).
+//! 2. The transaction lists, reads and evaluates. If it needs another scope, or a busy key outside its latch, it starts
+//!    again.
 //! 3. It stages a large commit, which tests and locks its keys. An ordinary commit would not do, since its primary
-//!    partition takes no locks. A job without writes reads its keys again instead.
+//!    partition takes no locks. A transaction without writes reads its keys again instead.
 //! 4. Each leader confirms with a majority that the latch has lasted since its grant. A timeout, a new leader or a new
 //!    view ends a latch.
-//! 5. If all confirm, the commit is decided. Otherwise the job starts again.
+//! 5. If all confirm, the commit is decided. Otherwise the transaction starts again.
 //!
 //! The instant lies between steps 3 and 4. Listing twice would be no substitute, since a key that moves between partitions
 //! can evade both rounds.
 //!
-//! Keys still expire and are evicted under a latch. One that the job has seen counts as present, so the keys in its scopes
-//! that it only reads or deletes need no test, and their expiry cannot starve it.
+//! Keys still expire and are evicted under a latch. One that the transaction has seen counts as present, so the keys in
+//! its scopes that it only reads or deletes need no test, and their expiry cannot starve it.
 //!
-//! A job whose complete latches keep failing widens its scopes, in the end to all databases. Nothing then lies outside its
-//! latch.
+//! A transaction whose complete latches keep failing widens its scopes, in the end to all databases. Nothing then lies
+//! outside its latch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,25 +46,25 @@ use haystack_wire::unacked::unacked_tag;
 
 use super::evaluation::Evaluation;
 use super::lister::scopes_of;
-use super::{Context, Job, JobResult, Phase, Progress, is_contended};
+use super::{Context, Phase, Progress, Txn, TxnResult, is_contended};
 use crate::execution::backend::{Failure, Outcome, Owner, Reader};
 use crate::execution::bulk_wait::BulkWait;
 use crate::execution::snapshot::Mode;
 use crate::execution::task::{Call, Io, Task};
 
-/// After this many latches, a job merges its scopes in each database into their common prefix.
+/// After this many latches, a transaction merges its scopes in each database into their common prefix.
 const EXACT_LATCHES: u32 = 2;
 /// After this many latches, it takes all databases.
 const MERGED_LATCHES: u32 = 4;
 /// The most bytes of keys in one request for a latch. Further keys are reserved without waiting, when they are read.
 const KEY_BYTES_MAX: usize = 256 << 10;
-/// The most requests that a job sends to all partitions at a time.
+/// The most requests that a transaction sends to all partitions at a time.
 const IN_FLIGHT_MAX: usize = 64;
 
 /// Ends with whether the latch is intact.
 pub(in crate::execution) type ScopeTask = Task<Result<bool, Failure>>;
 
-/// A partition in which a job has asked for its latch.
+/// A partition in which a transaction has asked for its latch.
 #[derive(Clone, Copy, Debug)]
 struct Visit {
     slots: SlotRange,
@@ -74,7 +75,7 @@ struct Visit {
 
 #[derive(Debug, Default)]
 pub(super) struct Scopes {
-    /// None contains another. Empty unless the job lists keys.
+    /// None contains another. Empty unless the transaction lists keys.
     list: Vec<Scope>,
     /// The partitions of the current latch so far.
     visits: Locked<Vec<Visit>>,
@@ -206,7 +207,7 @@ async fn take(
     visits: Locked<Vec<Visit>>,
 ) -> Result<bool, Failure> {
     let requests = plan(&*io.map().await?, latch, &wanted.0, wanted.1);
-    // A job that cannot succeed, because a later partition is down, must not stop the writers of the earlier ones.
+    // A transaction that cannot succeed, because a later partition is down, must not stop the writers of the earlier ones.
     let probe = |request: &ScopeRequest| {
         let keys = vec![Wanted { key: key_in(request.slots), needs_value: false }];
         Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() })
@@ -238,8 +239,8 @@ fn keys_built_on(Op { key, action }: &Op) -> impl Iterator<Item = &Bytes> {
     (*action != Action::Delete).then_some(key).into_iter().chain(source)
 }
 
-impl Job {
-    /// Whether the job must take a new latch before it reads these listings. Fails if it must move to the bulk lane.
+impl Txn {
+    /// Whether the transaction must take a new latch before it reads these listings. Fails if it must move to the bulk lane.
     pub(super) fn lacks_scopes(
         &mut self,
         cx: &Context<'_>,
@@ -293,7 +294,7 @@ impl Job {
         task: &mut ScopeTask,
         answer: Option<Outcome>,
     ) -> Option<Result<bool, Failure>> {
-        let reader = Reader::Job(self.id);
+        let reader = Reader::Txn(self.id);
         let calls = (|tag| Owner::Part(reader, tag), self.deadline);
         task.resume(cx.backend, calls, answer.map(|it| (0, it))).inspect(|_| cx.backend.cancel_reads(reader))
     }
@@ -303,10 +304,10 @@ impl Job {
         cx: &mut Context<'_>,
         mut task: ScopeTask,
         answer: Outcome,
-    ) -> JobResult {
+    ) -> TxnResult {
         let Some(latch) = self.latch.id else {
-            // The job has yielded its latch while it waited.
-            cx.backend.cancel_reads(Reader::Job(self.id));
+            // The transaction has yielded its latch while it waited.
+            cx.backend.cancel_reads(Reader::Txn(self.id));
             return Ok(self.take_latch(cx));
         };
         let result = self.resume(cx, &mut task, Some(answer)).transpose()?;
@@ -344,8 +345,8 @@ impl Job {
         conditions
     }
 
-    /// Ends a job without writes, whose keys outside its scopes are validated.
-    pub(super) fn check_scopes(&mut self, cx: &mut Context<'_>) -> JobResult {
+    /// Ends a transaction without writes, whose keys outside its scopes are validated.
+    pub(super) fn check_scopes(&mut self, cx: &mut Context<'_>) -> TxnResult {
         if self.scopes.is_empty() {
             return Ok(Progress::Done);
         }
@@ -360,7 +361,7 @@ impl Job {
         cx: &mut Context<'_>,
         mut task: ScopeTask,
         answer: Option<Outcome>,
-    ) -> JobResult {
+    ) -> TxnResult {
         Ok(match self.resume(cx, &mut task, answer).transpose()? {
             None => {
                 self.phase = Phase::Checking(task);

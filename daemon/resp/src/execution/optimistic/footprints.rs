@@ -1,10 +1,10 @@
-//! Fills in the footprints of a job's units.
+//! Fills in the footprints of an optimistic transaction's units.
 
 use haystack_wire::message::tracking::CachedKey;
 
-use super::Job;
+use super::Txn;
 
-impl Job {
+impl Txn {
     /// Records the reads of the finished evaluation, in place of those of any earlier one.
     pub(super) fn record_reads(&self) {
         for (at, unit) in self.units.iter().enumerate() {

@@ -1,4 +1,5 @@
-//! What a job does differently in the bulk lane: its latch and its commit (docs/internals/redis.md#the-bulk-lane).
+//! What an optimistic transaction does differently in the bulk lane: its latch and its commit
+//! (docs/internals/redis.md#the-bulk-lane).
 
 use haystack_client_core::data::{Answer, LargeCommit, Request};
 use haystack_commands::limits::{Limits, Policy};
@@ -10,7 +11,7 @@ use haystack_wire::message::patch::PATCHED_BYTES_MAX;
 use haystack_wire::message::rows::{Found, ROW_BYTES_MAX};
 
 use super::evaluation::Evaluation;
-use super::{Context, Job, JobResult, Phase, Progress, Purpose};
+use super::{Context, Phase, Progress, Purpose, Txn, TxnResult};
 use crate::execution::backend::{Outcome, Owner, Reader};
 use crate::execution::snapshot::Mode;
 use crate::execution::unit::Unit;
@@ -44,7 +45,7 @@ pub(in crate::execution) fn fits_bulk_entry(transaction: &Transaction, limits: &
         && transaction.encoded_len() <= ENTRY_BYTES_MAX
 }
 
-impl Job {
+impl Txn {
     pub(super) const fn policy(&self) -> Policy {
         self.inputs.limits.policy()
     }
@@ -62,7 +63,7 @@ impl Job {
     pub(super) fn take_renewable_latch(&mut self, cx: &mut Context<'_>) -> Progress {
         let latch = self.latch.id.unwrap_or_else(|| cx.backend.rng.below(u64::MAX));
         self.evaluation = Evaluation::default();
-        // If pins do not suffice, the next latch lasts until the job ends.
+        // If pins do not suffice, the next latch lasts until the transaction ends.
         self.attempt.is_pinned = self.latch.count == 0 && !self.units.iter().any(Unit::writes);
         self.latch.count += 1;
         self.read(cx, Mode::Renewable { latch })
@@ -89,7 +90,7 @@ impl Job {
     }
 
     /// Evaluates the unit again, so that it copies the collections that it would have moved.
-    pub(super) fn copy_instead(&mut self, cx: &mut Context<'_>) -> JobResult {
+    pub(super) fn copy_instead(&mut self, cx: &mut Context<'_>) -> TxnResult {
         self.inputs.limits.allows_moves = false;
         self.repeat_pass(cx)
     }
@@ -120,7 +121,7 @@ impl Job {
         };
         let commit = LargeCommit { transaction, cuts, absences: self.absences(), is_draining, latch };
         let request = Request::Large(Box::new(commit));
-        cx.backend.submit(Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
+        cx.backend.submit(Owner::Part(Reader::Txn(self.id), 0), request, self.deadline);
         self.phase = Phase::Committing;
         Progress::Waits
     }

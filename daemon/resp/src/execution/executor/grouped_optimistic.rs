@@ -1,9 +1,9 @@
 //! Group commit (`batcher.rs`) for short optimistic writes to separate keys of one partition, in the leader's daemon.
 //!
-//! The units form one job, which holds back the next while it reads. Scripts, watched transactions and units on keys that
-//! have recently conflicted get jobs of their own.
+//! The units form one optimistic transaction, which holds back the next while it reads. Scripts, watched transactions and
+//! units on keys that have recently conflicted run alone.
 //!
-//! A grouped job never waits for a key, since that would delay its unrelated units:
+//! A group commit never waits for a key, since that would delay its unrelated units:
 //!
 //! - Its commit is *tentative*. The leader refuses it before appending it if it would wait for a lock or a latch, if a
 //!   version that it tests has changed, or if an unapplied entry may write a tested key. This check only saves a round of
@@ -16,17 +16,17 @@ use super::Executor;
 use super::batches::Batch;
 use super::states::{BatchKind, Queue};
 use crate::execution::backend::Backend;
-use crate::execution::job::is_contended;
+use crate::execution::optimistic::is_contended;
 use crate::execution::unit::{BATCH_UNITS_MAX, Step, Unit};
 
-/// A unit with more commands has enough work for a job of its own.
+/// A unit with more commands has enough work to run alone.
 const STEPS_MAX: usize = 16;
 
 impl Executor {
     /// The queue in which a unit with free keys may join others. Nothing about it must suggest that it would delay them.
-    pub(super) fn job_queue(&self, backend: &Backend, unit: &Unit) -> Option<Queue> {
+    pub(super) fn optimistic_queue(&self, backend: &Backend, unit: &Unit) -> Option<Queue> {
         let is_short = |step: &Step| matches!(step, Step::Op(Op::Native(_) | Op::Family(_)) | Step::Reply(_));
-        let mut is_plain = self.batcher.is_open(backend, BatchKind::Job)
+        let mut is_plain = self.batcher.is_open(backend, BatchKind::Optimistic)
             && unit.batch_max == BATCH_UNITS_MAX
             && unit.steps.len() <= STEPS_MAX
             && unit.steps.iter().all(is_short)
@@ -38,20 +38,20 @@ impl Executor {
             && unit.uncertain_keys.is_empty();
         unit.for_each_key(|key, _| {
             is_plain = is_plain
-                && !self.jobs.pipeline.writes(key)
-                && !is_contended(&self.jobs.contended, backend.now, key)
+                && !self.txns.pipeline.writes(key)
+                && !is_contended(&self.txns.contended, backend.now, key)
         });
         // A push may take parked pops along.
         unit.for_each_push(|_, _| is_plain &= self.parking.is_empty());
         let primary = is_plain.then(|| unit.sole_partition(backend))??;
-        backend.leads(primary).then_some(Queue { kind: BatchKind::Job, primary: Some(primary) })
+        backend.leads(primary).then_some(Queue { kind: BatchKind::Optimistic, primary: Some(primary) })
     }
 
-    /// Starts a job with the first unit, and with those of the others that fit.
-    pub(super) fn start_grouped_job(&mut self, backend: &mut Backend, id: u64, units: &mut Vec<Unit>) {
+    /// Starts an optimistic transaction with the first unit, and with those of the others that fit.
+    pub(super) fn start_grouped_optimistic(&mut self, backend: &mut Backend, id: u64, units: &mut Vec<Unit>) {
         let mut batch = Batch::default();
         let units: Vec<_> = units.extract_if(.., |unit| batch.add(backend, unit)).collect();
         let is_grouped = units.len() > 1;
-        self.run_job(backend, id, units, is_grouped);
+        self.run_txn(backend, id, units, is_grouped);
     }
 }

@@ -1,7 +1,7 @@
 //! Plans the reads of the bulk lane, where a pass costs far more than a read.
 //!
-//! A pass can take seconds there, so the job reads far ahead. A script's loop over a list discovers all its keys in one
-//! pass, and a loop of pops takes a logarithmic number of passes.
+//! A pass can take seconds there, so the optimistic transaction reads far ahead. A script's loop over a list discovers
+//! all its keys in one pass, and a loop of pops takes a logarithmic number of passes.
 
 use haystack_commands::buffer::{Need, Needs, Stored};
 use haystack_wire::message::rows::{End, Index, Select, Type};
@@ -14,7 +14,7 @@ const PREVIEWED_KEYS_MAX: usize = 1024;
 const WALK_GROWTH: u64 = 3;
 /// The largest collection that is read because a similar one was needed.
 const SIBLING_BYTES_MAX: u64 = 64 << 10;
-/// Reading ahead may use the bytes that the job has left, divided by this.
+/// Reading ahead may use the bytes that the transaction has left, divided by this.
 const AHEAD_SHARE: usize = 2;
 /// One walk may use those bytes, divided by this.
 const WALK_SHARE: u64 = 8;

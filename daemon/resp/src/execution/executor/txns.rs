@@ -1,4 +1,4 @@
-//! Starts and advances jobs, and then finishes or retries each of their units.
+//! Starts and advances optimistic transactions, and then finishes or retries each of their units.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,31 +12,31 @@ use super::{Delegation, Executor};
 use crate::IdMap;
 use crate::cache::Cache;
 use crate::execution::backend::{Backend, Failure, Outcome, Owner, Reader};
-use crate::execution::job::{Context, Evaluation, Job, JobResult, Progress, too_slow};
+use crate::execution::optimistic::{Context, Evaluation, Progress, Txn, TxnResult, too_slow};
 use crate::execution::pipelining::CommitPipeline;
 use crate::execution::sequences::Sequences;
 use crate::execution::unit::{Route, Unit};
 use crate::execution::uses::report_uses;
 
-/// After a shared job has failed, its units run in batches that are this many times smaller.
+/// After a shared transaction has failed, its units run in batches that are this many times smaller.
 const BATCH_DIVISOR: usize = 4;
-/// If the jobs hold too much memory, those with more than this move to the bulk lane, where they wait for memory.
-const LIGHT_JOB_BYTES_MAX: usize = 16 << 10;
+/// If the transactions hold too much memory, those with more than this move to the bulk lane, where they wait for memory.
+const LIGHT_TXN_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, Default)]
-pub(crate) struct Jobs {
-    pub(super) running: BTreeMap<u64, Box<Job>>,
+pub(crate) struct Txns {
+    pub(super) running: BTreeMap<u64, Box<Txn>>,
     /// See [`Context::contended`].
     pub(super) contended: Cache<Bytes, Instant>,
     pub(super) pipeline: CommitPipeline,
     pub(super) sequences: Sequences,
-    /// The jobs whose commits are in the pipeline, and whose units have left the queues.
+    /// The transactions whose commits are in the pipeline, and whose units have left the queues.
     followed: BTreeSet<u64>,
-    /// The jobs whose commits are in the pipeline, and which keep their places because it is full.
+    /// The transactions whose commits are in the pipeline, and which keep their places because it is full.
     unfollowed: BTreeSet<u64>,
-    /// For each decided job that still has locks, the keys that it holds in the queues.
+    /// For each decided transaction that still has locks, the keys that it holds in the queues.
     unlocking: IdMap<u64, Vec<Bytes>>,
-    /// The memory of all jobs' reads, writes and replies, and of pipelined reads.
+    /// The memory of all transactions' reads, writes and replies, and of pipelined reads.
     pub(crate) bytes: usize,
     /// The same figure for the daemon's other gateways.
     pub(crate) bytes_elsewhere: usize,
@@ -44,137 +44,138 @@ pub(crate) struct Jobs {
     pub(crate) bytes_max: Option<usize>,
 }
 
-impl Jobs {
+impl Txns {
     /// Fails if work that holds so many bytes must stop to free memory. A refusal makes it continue in the bulk lane.
     pub(super) fn check_room(&self, backend: &Backend, bytes: usize) -> Result<(), Failure> {
         match self.bytes_max.filter(|max| self.bytes + self.bytes_elsewhere > *max) {
-            Some(_) if bytes > LIGHT_JOB_BYTES_MAX => Err(Failure::too_large(&backend.limits)),
+            Some(_) if bytes > LIGHT_TXN_BYTES_MAX => Err(Failure::too_large(&backend.limits)),
             _ => Ok(()),
         }
     }
 
-    /// A running job, with what it needs to take a step.
+    /// A running transaction, with what it needs to take a step.
     pub(super) fn enter<'a>(
         &'a mut self,
         backend: &'a mut Backend,
         id: u64,
-    ) -> Option<(&'a mut Job, Context<'a>)> {
+    ) -> Option<(&'a mut Txn, Context<'a>)> {
         let Self { running, contended, pipeline, sequences, .. } = self;
         Some((running.get_mut(&id)?, Context { now: backend.now, backend, contended, pipeline, sequences }))
     }
 }
 
 impl Executor {
-    pub(super) fn start_job(&mut self, backend: &mut Backend, units: Vec<Unit>) {
+    pub(super) fn start_txn(&mut self, backend: &mut Backend, units: Vec<Unit>) {
         let id = self.next_id();
-        self.run_job(backend, id, units, false);
+        self.run_txn(backend, id, units, false);
     }
 
-    pub(super) fn run_job(&mut self, backend: &mut Backend, id: u64, units: Vec<Unit>, is_grouped: bool) {
+    pub(super) fn run_txn(&mut self, backend: &mut Backend, id: u64, units: Vec<Unit>, is_grouped: bool) {
         let units = if is_grouped { units } else { self.with_parked(backend, units) };
-        units.iter().for_each(|unit| self.states.set(unit.owner, State::InJob(id)));
-        let mut job = Box::new(Job::new(id, backend.now, units, backend.limits));
-        job.is_grouped = is_grouped;
-        self.jobs.running.insert(id, job);
-        self.advance(backend, id, Job::start);
+        units.iter().for_each(|unit| self.states.set(unit.owner, State::InTxn(id)));
+        let mut txn = Box::new(Txn::new(id, backend.now, units, backend.limits));
+        txn.is_grouped = is_grouped;
+        self.txns.running.insert(id, txn);
+        self.advance(backend, id, Txn::start);
     }
 
-    pub(super) fn cancel_job(&mut self, backend: &mut Backend, id: u64) {
-        match self.jobs.running.get(&id) {
-            Some(job) if job.phase.may_abandon() => self.end_job(backend, id, Some(Failure::cancelled())),
-            Some(job) if job.units.len() == 1 => backend.give_up(Owner::Part(Reader::Job(id), 0)),
+    pub(super) fn cancel_txn(&mut self, backend: &mut Backend, id: u64) {
+        match self.txns.running.get(&id) {
+            Some(txn) if txn.phase.may_abandon() => self.end_txn(backend, id, Some(Failure::cancelled())),
+            Some(txn) if txn.units.len() == 1 => backend.give_up(Owner::Part(Reader::Txn(id), 0)),
             _ => {}
         }
     }
 
-    pub(crate) fn handle_job(&mut self, backend: &mut Backend, (id, part): (u64, usize), outcome: Outcome) {
+    pub(crate) fn handle_txn(&mut self, backend: &mut Backend, (id, part): (u64, usize), outcome: Outcome) {
         if let Some(answers) = self.bulk.paused.get_mut(&id) {
             return answers.push((part, outcome));
         }
-        self.advance(backend, id, |job, cx| job.handle_answer(cx, part, outcome));
+        self.advance(backend, id, |txn, cx| txn.handle_answer(cx, part, outcome));
         self.resume(backend);
     }
 
-    /// Ends a job at its commit point. Its first unit's keys stay busy until they are unlocked, since the next job would
-    /// only wait for that. Meanwhile the answered clients return, and join that job instead of the one after it.
+    /// Ends a transaction at its commit point. Its first unit's keys stay busy until they are unlocked, since the next
+    /// transaction would only wait for that. Meanwhile the answered clients return, and join that transaction instead of
+    /// the one after it.
     pub(crate) fn handle_decided(&mut self, backend: &mut Backend, id: u64, outcome: Outcome) {
         let mut keys = Vec::new();
         if let Some(unit) =
-            self.jobs.running.get(&id).map(|job| &job.units[0]).filter(|it| it.contention.is_queued)
+            self.txns.running.get(&id).map(|txn| &txn.units[0]).filter(|it| it.contention.is_queued)
         {
             unit.for_each_key(|key, _| keys.push(key.clone()));
         }
         keys.iter().for_each(|key| self.queues.hold(key));
-        self.jobs.unlocking.insert(id, keys);
-        self.handle_job(backend, (id, 0), outcome);
+        self.txns.unlocking.insert(id, keys);
+        self.handle_txn(backend, (id, 0), outcome);
     }
 
     pub(crate) fn handle_unlocked(&mut self, backend: &mut Backend, id: u64) {
-        self.jobs.unlocking.swap_remove(&id).iter().flatten().for_each(|key| self.queues.release(key));
+        self.txns.unlocking.swap_remove(&id).iter().flatten().for_each(|key| self.queues.release(key));
         self.resume(backend);
     }
 
-    /// Lets a job take a step, unless the jobs hold too much memory already.
+    /// Lets a transaction take a step, unless the transactions hold too much memory already.
     pub(super) fn advance(
         &mut self,
         backend: &mut Backend,
         id: u64,
-        step: impl FnOnce(&mut Job, &mut Context<'_>) -> JobResult,
+        step: impl FnOnce(&mut Txn, &mut Context<'_>) -> TxnResult,
     ) {
-        let Some(job) = self.jobs.running.get(&id) else { return };
-        let before = job.bytes();
-        let room = if job.phase.may_abandon() { self.jobs.check_room(backend, before) } else { Ok(()) };
-        let Some((job, mut cx)) = self.jobs.enter(backend, id) else { return };
-        let rounds = job.rounds;
-        let progress = room.and_then(|()| step(job, &mut cx));
-        if job.rounds != rounds {
-            self.markers.plan(cx.now, id, job);
+        let Some(txn) = self.txns.running.get(&id) else { return };
+        let before = txn.bytes();
+        let room = if txn.phase.may_abandon() { self.txns.check_room(backend, before) } else { Ok(()) };
+        let Some((txn, mut cx)) = self.txns.enter(backend, id) else { return };
+        let rounds = txn.rounds;
+        let progress = room.and_then(|()| step(txn, &mut cx));
+        if txn.rounds != rounds {
+            self.markers.plan(cx.now, id, txn);
         }
-        if !job.phase.is_reading() {
+        if !txn.phase.is_reading() {
             self.batcher.release(id);
         }
-        self.counts.conflicts += std::mem::take(&mut job.conflicts);
-        let is_cancelled = job.phase.may_abandon()
-            && job.units.iter().any(|unit| self.states.cancelled.contains(&unit.owner));
-        let has_outgrown_lane = job.has_outgrown_lane(cx.now);
-        // Other gateways wait for a job that has a latch, so its scripts run first.
-        let is_urgent = job.latch.is_held();
-        self.jobs.bytes = job.bytes() + self.jobs.bytes - before;
+        self.counts.conflicts += std::mem::take(&mut txn.conflicts);
+        let is_cancelled = txn.phase.may_abandon()
+            && txn.units.iter().any(|unit| self.states.cancelled.contains(&unit.owner));
+        let has_outgrown_lane = txn.has_outgrown_lane(cx.now);
+        // Other gateways wait for a transaction that has a latch, so its scripts run first.
+        let is_urgent = txn.latch.is_held();
+        self.txns.bytes = txn.bytes() + self.txns.bytes - before;
         match progress {
-            Ok(Progress::Done) => self.end_job(backend, id, None),
-            Err(failure) => self.end_job(backend, id, Some(failure)),
-            Ok(_) if is_cancelled => self.end_job(backend, id, Some(Failure::cancelled())),
+            Ok(Progress::Done) => self.end_txn(backend, id, None),
+            Err(failure) => self.end_txn(backend, id, Some(failure)),
+            Ok(_) if is_cancelled => self.end_txn(backend, id, Some(Failure::cancelled())),
             Ok(Progress::Requeues(hot_keys)) => {
-                let Some(mut job) = self.take_job(backend, id) else { return };
-                let mut unit = job.units.remove(0);
+                let Some(mut txn) = self.take_txn(backend, id) else { return };
+                let mut unit = txn.units.remove(0);
                 self.queues.leave(&mut unit);
                 unit.contention.hot_keys = hot_keys.into_iter().collect();
                 self.enqueue(backend, unit)
             }
-            Ok(_) if has_outgrown_lane => self.end_job(backend, id, Some(too_slow(backend.timeout))),
+            Ok(_) if has_outgrown_lane => self.end_txn(backend, id, Some(too_slow(backend.timeout))),
             Ok(Progress::Waits) => {
                 self.update_places(backend, id);
-                self.reserve_for_job(backend, id)
+                self.reserve_for_txn(backend, id)
             }
             Ok(Progress::Calls) => {
                 self.update_places(backend, id);
                 self.scripts.add(id, is_urgent && !backend.limits.policy().runs_long_scripts);
-                self.reserve_for_job(backend, id)
+                self.reserve_for_txn(backend, id)
             }
         }
     }
 
-    /// Lets the next job on a job's keys start while its commit is in the pipeline, and keeps it back if that has failed.
+    /// Lets a transaction's successor start while its commit is in the pipeline, and keeps it back if that commit has failed.
     fn update_places(&mut self, backend: &mut Backend, id: u64) {
-        let Jobs { running, pipeline, sequences, followed, unfollowed, .. } = &mut self.jobs;
-        let Some(job) = running.get_mut(&id) else { return };
-        let names = job.units.iter().filter_map(|unit| unit.order.name);
+        let Txns { running, pipeline, sequences, followed, unfollowed, .. } = &mut self.txns;
+        let Some(txn) = running.get_mut(&id) else { return };
+        let names = txn.units.iter().filter_map(|unit| unit.order.name);
         names.filter(|name| pipeline.completes(*name)).for_each(|name| sequences.wake_follower(name));
         match pipeline.has_room_after(id) {
-            None if followed.remove(&id) => self.queues.rejoin(&mut job.units),
+            None if followed.remove(&id) => self.queues.rejoin(&mut txn.units),
             Some(true) if followed.insert(id) => {
-                job.units.iter_mut().for_each(|unit| self.queues.leave(unit));
-                for unit in job.take_parked() {
+                txn.units.iter_mut().for_each(|unit| self.queues.leave(unit));
+                for unit in txn.take_parked() {
                     self.states.take(unit.owner);
                     if self.states.cancelled.contains(&unit.owner) {
                         self.finish(backend, unit, Err(Failure::cancelled()));
@@ -188,46 +189,46 @@ impl Executor {
         }
     }
 
-    /// Tells jobs how their predecessors have ended.
+    /// Tells transactions how their predecessors have ended.
     pub(super) fn spread_news(&mut self, backend: &mut Backend) {
-        if self.jobs.pipeline.news.is_empty() {
+        if self.txns.pipeline.news.is_empty() {
             return;
         }
-        while let Some(news) = self.jobs.pipeline.news.pop_front() {
-            self.advance(backend, news.job, |job, cx| job.handle_news(cx, news));
+        while let Some(news) = self.txns.pipeline.news.pop_front() {
+            self.advance(backend, news.txn, |txn, cx| txn.handle_news(cx, news));
         }
-        std::mem::take(&mut self.jobs.unfollowed).into_iter().for_each(|id| self.update_places(backend, id));
+        std::mem::take(&mut self.txns.unfollowed).into_iter().for_each(|id| self.update_places(backend, id));
     }
 
-    /// Tends the jobs' latches, and ends the waits that have no timeout of their own.
-    pub(super) fn sweep_jobs(&mut self, backend: &mut Backend) {
-        for id in self.jobs.running.keys().copied().collect::<Vec<_>>() {
-            let Some((job, mut cx)) = self.jobs.enter(backend, id) else { continue };
-            job.tend_latch(&mut cx);
-            if job.is_overdue(cx.now) {
+    /// Tends the transactions' latches, and ends the waits that have no timeout of their own.
+    pub(super) fn sweep_txns(&mut self, backend: &mut Backend) {
+        for id in self.txns.running.keys().copied().collect::<Vec<_>>() {
+            let Some((txn, mut cx)) = self.txns.enter(backend, id) else { continue };
+            txn.tend_latch(&mut cx);
+            if txn.is_overdue(cx.now) {
                 let failure = Failure::timeout("it waited too long for scripts or earlier writes to finish");
-                self.end_job(backend, id, Some(failure));
-            } else if job.has_stragglers(cx.backend) {
-                self.advance(backend, id, Job::skip_stragglers);
+                self.end_txn(backend, id, Some(failure));
+            } else if txn.has_stragglers(cx.backend) {
+                self.advance(backend, id, Txn::skip_stragglers);
             }
         }
-        self.scripts.waiting.retain(|id| self.jobs.running.contains_key(id));
+        self.scripts.waiting.retain(|id| self.txns.running.contains_key(id));
     }
 
-    fn take_job(&mut self, backend: &mut Backend, id: u64) -> Option<Box<Job>> {
-        let (job, mut cx) = self.jobs.enter(backend, id)?;
-        job.stop(&mut cx);
-        let job = self.jobs.running.remove(&id)?;
-        self.jobs.bytes -= job.bytes();
-        self.jobs.followed.remove(&id);
-        self.jobs.unfollowed.remove(&id);
+    fn take_txn(&mut self, backend: &mut Backend, id: u64) -> Option<Box<Txn>> {
+        let (txn, mut cx) = self.txns.enter(backend, id)?;
+        txn.stop(&mut cx);
+        let txn = self.txns.running.remove(&id)?;
+        self.txns.bytes -= txn.bytes();
+        self.txns.followed.remove(&id);
+        self.txns.unfollowed.remove(&id);
         self.bulk.paused.remove(&id);
         self.batcher.release(id);
-        job.units.iter().for_each(|unit| drop(self.states.take(unit.owner)));
-        Some(job)
+        txn.units.iter().for_each(|unit| drop(self.states.take(unit.owner)));
+        Some(txn)
     }
 
-    /// Counts a finished job's lookups, and wakes the clients that are blocked on what it has written.
+    /// Counts a finished transaction's lookups, and wakes the clients that are blocked on what it has written.
     fn note_effects(&mut self, now: Instant, units: &[Unit], evaluation: &Evaluation) {
         let counted = evaluation.lookups.iter().zip(units).filter(|(_, unit)| unit.remote().is_none());
         self.counts.lookups = counted.fold(self.counts.lookups, |sum, (lookups, _)| sum.plus(*lookups));
@@ -243,14 +244,14 @@ impl Executor {
         }
     }
 
-    pub(super) fn end_job(&mut self, backend: &mut Backend, id: u64, failure: Option<Failure>) {
+    pub(super) fn end_txn(&mut self, backend: &mut Backend, id: u64, failure: Option<Failure>) {
         let now = backend.now;
-        let Some(job) = self.take_job(backend, id) else { return };
-        let failure = failure.map(|failure| job.explain(now, failure));
-        let last_slot = job.inputs.spans_partitions(backend).then(|| job.inputs.last_slot()).flatten();
-        let Job { units, evaluation, is_grouped, .. } = *job;
+        let Some(txn) = self.take_txn(backend, id) else { return };
+        let failure = failure.map(|failure| txn.explain(now, failure));
+        let last_slot = txn.inputs.spans_partitions(backend).then(|| txn.inputs.last_slot()).flatten();
+        let Txn { units, evaluation, is_grouped, .. } = *txn;
         if is_grouped && (failure.is_some() || evaluation.results.is_empty()) {
-            self.batcher.pause(backend, BatchKind::Job);
+            self.batcher.pause(backend, BatchKind::Optimistic);
         }
         if failure.is_none() {
             self.note_effects(backend.now, &units, &evaluation);
@@ -283,8 +284,8 @@ impl Executor {
                 (None, Some(Ok(done))) => self.finish(backend, unit, Ok(done)),
                 (None, Some(Err(error))) => self.fail(backend, unit, error.into()),
                 (None, None) => self.retry(backend, unit),
-                // Only units that wrote get the ticket. A failed SET NX or aborted EXEC would mistake the job's commit
-                // for its own success.
+                // Only units that wrote get the ticket. A failed SET NX or aborted EXEC would mistake the transaction's
+                // commit for its own success.
                 (Some(failure @ Failure::Uncertain(_)), _) if has_receipt || writers.contains(&at) => {
                     mutate!(backend, UncertainUnitDeclined => let failure = if has_receipt { &Failure::Split } else { failure });
                     self.finish(backend, unit, Err(failure.clone()))

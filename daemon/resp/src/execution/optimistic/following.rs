@@ -1,4 +1,5 @@
-//! Lets a job build on commits in flight, and lets later jobs build on its own (docs/internals/redis.md#pipelined-commits).
+//! Lets an optimistic transaction build on commits in flight, and lets later transactions build on its own
+//! (docs/internals/redis.md#pipelined-commits).
 
 use std::collections::BTreeSet;
 
@@ -10,24 +11,24 @@ use haystack_wire::ids::Version;
 use haystack_wire::message::data::{Transaction, UNCOMMITTED, Verdict};
 use haystack_wire::message::pipelining::{PREDECESSORS_MAX, Predecessor};
 
-use super::{Context, Job, JobResult, Phase, Progress};
+use super::{Context, Phase, Progress, Txn, TxnResult};
 use crate::execution::backend::{Failure, Outcome};
 use crate::execution::pipelining::News;
 use crate::execution::sequences::{Standing, completes};
 use crate::execution::snapshot::Seen;
 use crate::execution::unit::Unit;
 
-/// A job that still misses data after this many passes waits for its predecessors, whose writes may be what hides it.
+/// A transaction that still misses data after this many passes waits for its predecessors, whose writes may be what hides it.
 const PASSES_AHEAD_MAX: u32 = 4;
 
-/// A job's place in the commit pipeline, during one attempt.
+/// A transaction's place in the commit pipeline, during one attempt.
 #[derive(Debug, Default)]
 pub(super) struct Link {
-    /// The jobs whose undecided writes this one has read.
+    /// The transactions whose undecided writes this one has read.
     predecessors: BTreeSet<u64>,
     /// Whether the write buffer may have such writes, even if they are decided by now.
     has_placeholders: bool,
-    /// Whether the job has read while an earlier unit of one of its connections was undecided.
+    /// Whether the transaction has read while an earlier unit of one of its connections was undecided.
     pub(super) is_early: bool,
     commit: Dependence,
     /// The memory of the buffer, while the commit pipeline has it.
@@ -42,12 +43,12 @@ impl Link {
     /// The predecessors of a commit, or `None` if it must wait for them.
     pub(super) fn name_predecessors(&self, cx: &Context<'_>, may_pipeline: bool) -> Option<Vec<Predecessor>> {
         let fits = may_pipeline && self.predecessors.len() <= PREDECESSORS_MAX;
-        let name = |job: &u64| cx.pipeline.name(&cx.backend.client, *job).filter(|_| fits);
+        let name = |txn: &u64| cx.pipeline.name(&cx.backend.client, *txn).filter(|_| fits);
         self.predecessors.iter().map(name).collect()
     }
 }
 
-/// What a job's commit in flight depends on.
+/// What a transaction's commit in flight depends on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Dependence {
     #[default]
@@ -57,9 +58,9 @@ enum Dependence {
     Orphaned,
 }
 
-impl Job {
-    /// Whether the job reads the commit pipeline's writes. A latch waits for those instead, and a listing would not show
-    /// them.
+impl Txn {
+    /// Whether the transaction reads the commit pipeline's writes. A latch waits for those instead, and a listing would
+    /// not show them.
     pub(super) fn may_follow(&self, cx: &Context<'_>) -> bool {
         !cx.pipeline.is_empty()
             && self.units[0].contention.is_queued
@@ -119,7 +120,7 @@ impl Job {
     }
 
     /// Repeats the pass once all predecessors have succeeded.
-    pub(super) fn await_predecessors(&mut self, cx: &mut Context<'_>) -> JobResult {
+    pub(super) fn await_predecessors(&mut self, cx: &mut Context<'_>) -> TxnResult {
         if self.attempt.link.has_predecessors() {
             self.phase = Phase::Following;
             return Ok(Progress::Waits);
@@ -133,7 +134,7 @@ impl Job {
         &mut self,
         cx: &mut Context<'_>,
         News { predecessor, version, .. }: News,
-    ) -> JobResult {
+    ) -> TxnResult {
         mutate!(cx.backend, PipeliningOutlivesFailure => if version.is_none() { return Ok(Progress::Waits) });
         if !self.attempt.link.predecessors.remove(&predecessor) {
             return Ok(Progress::Waits);
@@ -200,7 +201,8 @@ impl Job {
         }
     }
 
-    /// Takes the pops that have found nothing. They have no part in the commit, and the next job may have a push for them.
+    /// Takes the pops that have found nothing. They have no part in the commit, and the next transaction may have a push
+    /// for them.
     pub(in crate::execution) fn take_parked(&mut self) -> Vec<Unit> {
         let mut parked = Vec::new();
         for at in (0..self.units.len()).rev() {
@@ -212,7 +214,7 @@ impl Job {
         parked
     }
 
-    /// Takes the job's commit out of the pipeline. See [`News::version`].
+    /// Takes the transaction's commit out of the pipeline. See [`News::version`].
     pub(super) fn unlink(&mut self, cx: &mut Context<'_>, version: Option<Version>) {
         if let Some(buffer) = cx.pipeline.remove(self.id, version) {
             self.evaluation.buffer = buffer;
@@ -220,9 +222,9 @@ impl Job {
         }
     }
 
-    /// Tells the successors how the commit has ended. Returns the job's progress if the outcome needs
+    /// Tells the successors how the commit has ended. Returns the transaction's progress if the outcome needs
     /// no further handling, because it is due to the predecessors or the commit has had only conditions.
-    pub(super) fn end_link(&mut self, cx: &mut Context<'_>, outcome: &Outcome) -> Option<JobResult> {
+    pub(super) fn end_link(&mut self, cx: &mut Context<'_>, outcome: &Outcome) -> Option<TxnResult> {
         let version = match outcome {
             Ok(Answer::Executed { at, verdict: Verdict::Then(_) }) => Some(*at),
             _ => None,

@@ -1,11 +1,11 @@
-//! The wrong code of the jobs' mutations (docs/internals/testing.md#mutations).
+//! The wrong code of the optimistic transactions' mutations (docs/internals/testing.md#mutations).
 
 use haystack_client_core::data::Request;
 use haystack_wire::layout::stream::groups::Record;
 use haystack_wire::message::data::{Action, Condition, Op, Test, Transaction, UNCOMMITTED};
 use haystack_wire::message::rows::{Index, Row, RowState, Type};
 
-use super::{Context, Job};
+use super::{Context, Txn};
 
 /// Omits either the added or the removed pending entries of consumer groups from a commit.
 pub(super) fn omit_pending(mut ops: Vec<Op>, omits_added: bool) -> Vec<Op> {
@@ -25,7 +25,7 @@ pub(super) fn omit_pending(mut ops: Vec<Op>, omits_added: bool) -> Vec<Op> {
     ops
 }
 
-impl Job {
+impl Txn {
     pub(super) fn omit_under_latch(&self, conditions: Vec<Condition>) -> Vec<Condition> {
         if self.latch.is_held() { Vec::new() } else { conditions }
     }

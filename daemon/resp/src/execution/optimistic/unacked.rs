@@ -8,7 +8,8 @@
 //!    returns to a string.
 //! 2. A leader refuses the commit if a matching key has deliveries, or gets some from an unapplied entry. The refused
 //!    commit does not enter the log.
-//! 3. The unit then runs as a job, which lists the delivery keys, adds them to its writes, and commits without a filter.
+//! 3. The unit then runs as an optimistic transaction, which lists the delivery keys, adds them to its writes, and
+//!    commits without a filter.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 use haystack_wire::slot::slot_of;
 use haystack_wire::unacked::unacked_tag;
 
-use super::{Context, Job, JobResult, Phase, Progress, check_key_count};
+use super::{Context, Phase, Progress, Txn, TxnResult, check_key_count};
 use crate::execution::backend::{Failure, Outcome, Owner, Reader};
 
 const PAGE_BYTES: u32 = 64 << 10;
@@ -53,7 +54,7 @@ pub(in crate::execution) struct UnackedSearch {
     found: BTreeSet<Bytes>,
 }
 
-impl Job {
+impl Txn {
     /// The keys for which the commit is correct only if they have no deliveries.
     pub(super) fn assumed_no_unacked(&self) -> KeyFilter {
         self.evaluation
@@ -65,7 +66,7 @@ impl Job {
 
     /// Finds the deliveries, and then commits. The queues were read earlier, so a pop or return that the search misses
     /// changes a version that the commit tests.
-    pub(super) fn search_unacked(&mut self, cx: &mut Context<'_>) -> JobResult {
+    pub(super) fn search_unacked(&mut self, cx: &mut Context<'_>) -> TxnResult {
         if self.is_grouped {
             return Ok(self.abandon());
         }
@@ -73,8 +74,8 @@ impl Job {
         if self.attempt.link.has_predecessors() {
             return self.await_predecessors(cx);
         }
-        // If nothing is found, the job must still check that no element has returned since its read. A latch has
-        // kept returns out, and checking again after it could go on forever.
+        // If nothing is found, the transaction must still check that no element has returned since its read. A latch
+        // has kept returns out, and checking again after it could go on forever.
         self.attempt.is_atomic &= self.latch.count > 0;
         self.fallbacks.searches_unacked = true;
         let slots: BTreeSet<_> =
@@ -84,7 +85,7 @@ impl Job {
         self.continue_search(cx, Box::new(UnackedSearch { slots, cursor, ..UnackedSearch::default() }))
     }
 
-    fn continue_search(&mut self, cx: &mut Context<'_>, mut search: Box<UnackedSearch>) -> JobResult {
+    fn continue_search(&mut self, cx: &mut Context<'_>, mut search: Box<UnackedSearch>) -> TxnResult {
         while search.cursor.is_due() {
             let map = cx.backend.client.map();
             let range = map.and_then(|map| search.cursor.take_due(map)).ok_or_else(Failure::no_map)?;
@@ -96,7 +97,7 @@ impl Job {
             };
             let request = Request::Query(range.query(prefix, PAGE_BYTES, false));
             search.tag = range.tag();
-            cx.backend.submit(Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
+            cx.backend.submit(Owner::Part(Reader::Txn(self.id), 0), request, self.deadline);
             self.phase = Phase::Searching(search);
             self.attempt.supplement_start = cx.now;
             return Ok(Progress::Waits);
@@ -112,7 +113,7 @@ impl Job {
         cx: &mut Context<'_>,
         mut search: Box<UnackedSearch>,
         outcome: Outcome,
-    ) -> JobResult {
+    ) -> TxnResult {
         let page = search.cursor.get_mut(search.tag).ok_or_else(Failure::unexpected)?.read(outcome)?;
         let keys = page.entries.iter().map(|entry| &entry.listed.key);
         for key in keys.filter(|key| self.evaluation.buffer.unacked_action(key).is_some()) {

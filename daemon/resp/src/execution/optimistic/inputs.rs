@@ -1,4 +1,4 @@
-//! The keys and rows that a job needs, and what it has read of them.
+//! The keys and rows that an optimistic transaction needs, and what it has read of them.
 
 mod bulk;
 
@@ -35,7 +35,7 @@ pub(in crate::execution) struct Inputs {
     pub(super) listings: Listings,
     /// The empty outbox with which each pass starts.
     pub(super) outbox: Outbox,
-    /// The empty record with which each pass starts. If it is recording, the job's reads only look.
+    /// The empty record with which each pass starts. If it is recording, the transaction's reads only look.
     pub(super) uses: Uses,
     pub(super) may_have_unacked: bool,
     /// The result of [`Self::bytes`] when the current read of misses began.
@@ -250,7 +250,7 @@ impl Inputs {
             && groups.next().is_some_and(|first| groups.any(|group| group != first))
     }
 
-    /// The highest slot among the keys that the job has read.
+    /// The highest slot among the keys that the transaction has read.
     pub(in crate::execution) fn last_slot(&self) -> Option<Slot> {
         self.needs.keys().map(|key| slot_of(key)).max()
     }

@@ -1,4 +1,4 @@
-//! Ties a job's commit to the numbers of its remote units (daemon/store/src/machine/receipts.rs).
+//! Ties an optimistic transaction's commit to the numbers of its remote units (daemon/store/src/machine/receipts.rs).
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Action, Op, Transaction};
 use haystack_wire::message::forward::Receipt;
 
-use super::{Context, Job, Progress};
+use super::{Context, Progress, Txn};
 use crate::execution::audience::Posted;
 use crate::execution::payload::FORWARDED_BYTES_MAX;
 use crate::execution::report::{Decline, Report, Results, with_position};
@@ -17,7 +17,7 @@ use crate::execution::unit::{Done, Remote, Route, Unit};
 /// The bytes of all reports in one commit.
 const REPORTS_BYTES_MAX: usize = 1 << 20;
 
-impl Job {
+impl Txn {
     /// Writes the reports for the finished evaluation. Returns false if a unit must be declined instead.
     pub(super) fn write_reports(&mut self, cx: &Context<'_>) -> bool {
         if self.units.iter().all(|unit| unit.remote().is_none()) {
@@ -27,7 +27,7 @@ impl Job {
         let evaluation = &self.evaluation;
         let mut bytes = 0;
         let lengths = evaluation.queue_lengths();
-        // A script can use the keys that the job's other scripts have declared, without missing them.
+        // A script can use the keys that the transaction's other scripts have declared, without missing them.
         let declared = self.units.iter().flat_map(|unit| unit.calls()).flat_map(|call| &call.keys);
         let anchor = self.units.iter().find_map(|unit| cx.backend.partition(&unit.remote()?.terms.anchor));
         let reachable = self.inputs.discovered.iter().chain(declared).take_while(|_| spans);
@@ -102,7 +102,7 @@ impl Job {
         }
     }
 
-    /// Ends a job whose commit has failed because the receipts with these indexes were fenced.
+    /// Ends a transaction whose commit has failed because the receipts with these indexes were fenced.
     pub(super) fn on_fenced(&mut self, indexes: &[usize]) -> Progress {
         for (index, remote) in (0..).zip(reported(&mut self.units)) {
             remote.decline = indexes.contains(&index).then_some(Decline::Other);

@@ -1,15 +1,15 @@
-//! The memory of a job in the bulk lane (daemon/resp/src/execution/reservations.rs).
+//! The memory of an optimistic transaction in the bulk lane (daemon/resp/src/execution/reservations.rs).
 
 use std::sync::Arc;
 
 use haystack_commands::buffer::{Lender, STEP_BYTES, costs};
 use haystack_memory::Budget;
 
-use super::{Job, JobResult, Progress};
+use super::{Progress, Txn, TxnResult};
 use crate::execution::backend::Failure;
 use crate::execution::reservations::Reservation;
 
-/// The memory of a key in a job's maps, rounds and commit, in addition to its bytes.
+/// The memory of a key in a transaction's maps, rounds and commit, in addition to its bytes.
 const KEY_BYTES: usize = 768;
 /// A listed name exists this many times when its listing ends.
 const LISTING_COPIES: usize = 3;
@@ -22,13 +22,13 @@ const DELIVERED_ENTRY_BYTES: u64 = 2048;
 pub(super) struct Memory {
     /// The memory of the request, and of the steps that were parsed from it.
     request_bytes: usize,
-    /// The number of rows and ranges that the job's commands name.
+    /// The number of rows and ranges that the transaction's commands name.
     selections: usize,
-    /// The most that the job has needed or expects to need. It keeps that much, since each pass needs it again.
+    /// The most that the transaction has needed or expects to need. It keeps that much, since each pass needs it again.
     peak: usize,
 }
 
-/// Lends an evaluation the part of its job's reservation that the inputs leave.
+/// Lends an evaluation the part of its transaction's reservation that the inputs leave.
 #[derive(Debug)]
 struct Credit {
     reservation: Option<Arc<Reservation>>,
@@ -41,7 +41,7 @@ impl Lender for Credit {
     }
 }
 
-impl Job {
+impl Txn {
     pub(super) fn estimate_memory(&mut self) {
         let unit = &self.units[0];
         self.memory.request_bytes = unit.parsed_bytes();
@@ -56,7 +56,7 @@ impl Job {
         limits.delivered_entries = limits.delivered_entries.min(attainable / DELIVERED_ENTRY_BYTES).max(1);
     }
 
-    /// The memory that the job holds between its passes.
+    /// The memory that the transaction holds between its passes.
     fn input_bytes(&self) -> usize {
         self.memory.request_bytes
             + self.read_bytes
@@ -66,7 +66,7 @@ impl Job {
             + self.attempt.read_rows * costs::STORED_ROW
     }
 
-    /// The memory that the job needs for its next step, if that may read an answer of this size.
+    /// The memory that the transaction needs for its next step, if that may read an answer of this size.
     pub(in crate::execution) fn footprint(&self, answer_bytes: usize) -> usize {
         let allowance = self.allowance.map_or(0, |allowance| allowance.0);
         self.memory.peak.max(self.step_bytes() + answer_bytes + allowance)
@@ -76,7 +76,7 @@ impl Job {
         self.final_bytes() + self.evaluation.buffer.misses.needs.len() * KEY_BYTES + STEP_BYTES
     }
 
-    /// Adds an allowance for the next scripts to the job's footprint.
+    /// Adds an allowance for the next scripts to the transaction's footprint.
     pub(in crate::execution) fn size_allowance(&mut self, memory: &Budget) {
         let limit = self.units[0].reservation().map_or(memory.attainable() as usize, |(it, _)| it.limit());
         let attainable = limit.saturating_sub(self.step_bytes());
@@ -90,12 +90,12 @@ impl Job {
         self.allowance.take().is_some() && is_exceeded && self.units[0].make_bulk().sizing.raise()
     }
 
-    /// Whether the job's latest allowance was cut by a passing shortage.
+    /// Whether the transaction's latest allowance was cut by a passing shortage.
     pub(in crate::execution) fn has_met_shortage(&self) -> bool {
         self.units[0].bulk().is_some_and(|bulk| bulk.sizing.is_shortage)
     }
 
-    /// The memory that an evaluated job needs until its reply is encoded.
+    /// The memory that an evaluated transaction needs until its reply is encoded.
     pub(in crate::execution) fn final_bytes(&self) -> usize {
         self.input_bytes() + self.evaluation.buffer.meter.used()
     }
@@ -115,15 +115,15 @@ impl Job {
         has_ended
     }
 
-    /// Ends a job whose pass has lacked memory. Nothing has an effect before the commit, so the unit can start again.
-    pub(super) fn restart_with_more(&mut self) -> JobResult {
+    /// Ends a transaction whose pass has lacked memory. Nothing has an effect before the commit, so the unit can start again.
+    pub(super) fn restart_with_more(&mut self) -> TxnResult {
         if let Some((reservation, _)) = self.units[0].reservation() {
             reservation.check(self.memory.peak)?;
         }
         Ok(self.restart(self.memory.peak))
     }
 
-    /// Ends the job without effect, and frees its memory. Its unit starts again once it has this much.
+    /// Ends the transaction without effect, and frees its memory. Its unit starts again once it has this much.
     pub(in crate::execution) fn restart(&mut self, bytes: usize) -> Progress {
         // An allowance is sized anew, and reserved only once an interpreter is free.
         let bytes = self.allowance.take().map_or(bytes, |_| self.footprint(0));
@@ -137,7 +137,7 @@ impl Job {
     }
 
     /// Reserves the memory of the commit and the reply, since neither can wait or fail once the writes are sent. Returns
-    /// the job's progress if it cannot go on.
+    /// the transaction's progress if it cannot go on.
     pub(super) fn reserve_end(&mut self) -> Result<Option<Progress>, Failure> {
         let Some((reservation, bulk)) = self.units[0].reservation() else { return Ok(None) };
         let bytes = self.final_bytes();

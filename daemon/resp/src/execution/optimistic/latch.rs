@@ -1,8 +1,9 @@
-//! A job's latch on its keys (docs/internals/partitions.md#latches). Safety depends on it only for [scopes](super::scopes).
+//! An optimistic transaction's latch on its keys (docs/internals/partitions.md#latches). Safety depends on it only for
+//! [scopes](super::scopes).
 //!
-//! A job commits on condition that the keys which it has read are unchanged, so it could lose to other writers forever. A
-//! *latch* reserves the keys at their leaders from the read to the commit. Latches are not logged, and a change of leader
-//! or view drops them. A lost latch costs only a retry.
+//! A transaction commits on condition that the keys which it has read are unchanged, so it could lose to other writers
+//! forever. A *latch* reserves the keys at their leaders from the read to the commit. Latches are not logged, and a
+//! change of leader or view drops them. A lost latch costs only a retry.
 //!
 //! The request `Take` reserves and reads the keys, and other writes to them wait. Reads, fences, `Finish`, `Recover`,
 //! large commits and expiry ignore latches on keys. A *renewable* latch, which the bulk lane uses, lasts longer and can
@@ -12,7 +13,7 @@
 //! and get each key in order of arrival. A request that is refused as `Overloaded` keeps its place for its keys if it
 //! is retried within 1 s.
 //!
-//! A job takes its latches in slot order, as transactions take locks. If it needs a busy key outside its latch, it gives
+//! A transaction takes its latches in slot order, like locks. If it needs a busy key outside its latch, it gives
 //! the latch up, so waiting cannot deadlock.
 
 use std::collections::BTreeMap;
@@ -31,14 +32,14 @@ const RENEWAL_PERIOD: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(in crate::execution) struct Latch {
-    /// The latch that the job holds or waits for.
+    /// The latch that the transaction holds or waits for.
     pub(super) id: Option<u64>,
     /// The number of latches taken so far. Each is held longer than the one before.
     pub(super) count: u32,
     /// If the latch is renewable, one of its keys in each partition that has granted it.
     pub(super) granted: BTreeMap<Option<GroupId>, Bytes>,
     renew_at: Instant,
-    /// Since when the job has been reading without an answer.
+    /// Since when the transaction has been reading without an answer.
     pub(super) silent_since: Option<Instant>,
 }
 

@@ -2,18 +2,19 @@
 //!
 //! An evaluation that misses data is repeated, in another *pass*, once that data is read.
 //!
-//! No reply leaves a job before the values that it was computed from are known to have existed together. After a
-//! conflict the job takes a latch on its keys, so that its next attempt succeeds. Safety depends on the latch only if the
-//! job [lists keys](scopes).
+//! No reply leaves an optimistic transaction before the values that it was computed from are known to have existed
+//! together. After a conflict the transaction takes a latch on its keys, so that its next attempt succeeds. Safety
+//! depends on the latch only if the transaction [lists keys](scopes).
 //!
 //! If a unit may write, the leaders answer its reads without consulting a majority, since the result is validated anyway:
 //!
-//! - A job that has written commits on condition that every version is unchanged.
-//! - Any other job reads again, unless it has made a single linearizable read. Equal states prove that all values existed
-//!   at one moment. A script's error or abort is validated in the same way, since a state that never existed may have
-//!   caused it.
+//! - A transaction that has written commits on condition that every version is unchanged.
+//! - Any other transaction reads again, unless it has made a single linearizable read. Equal states prove that all values
+//!   existed at one moment. A script's error or abort is validated in the same way, since a state that never existed may
+//!   have caused it.
 //!
-//! A job answers its clients as soon as its commit is decided, while its keys in other partitions may still be locked.
+//! A transaction answers its clients as soon as its commit is decided, while its keys in other partitions may still be
+//! locked.
 
 mod bulk;
 mod commit;
@@ -70,23 +71,23 @@ use scopes::{ScopeTask, Scopes};
 use unacked::UnackedSearch;
 pub(super) use unacked::removed_keys;
 
-/// After a conflict on a key, jobs that use it take a latch at once for this long.
+/// After a conflict on a key, transactions that use it take a latch at once for this long.
 const CONTENDED_TIME: Duration = Duration::from_secs(1);
-/// The number of a job's latches that omit its discovered keys.
+/// The number of a transaction's latches that omit its discovered keys.
 const NARROW_LATCHES: u32 = 2;
-/// A job with more discovered keys keeps them for all its latches, since finding them again would take long.
+/// A transaction with more discovered keys keeps them for all its latches, since finding them again would take long.
 const FORGOTTEN_KEYS_MAX: usize = 1024;
 /// A conflict is slow if it has taken more than a unit's timeout divided by this.
 const SLOW_CONFLICT_SHARE: u32 = 6;
 /// After a slow conflict, up to this many keys all count as contended, without a read to find the one that has changed.
 const SUSPECTED_KEYS_MAX: usize = 4;
-/// A job gives up its latch if a further read takes this much longer than usual.
+/// A transaction gives up its latch if a further read takes this much longer than usual.
 const STALLED_READ_TIME: Duration = Duration::from_millis(30);
-/// A job gives up a renewable latch if a read gets no answer for this long. The read may wait for a writer that waits for the
-/// latch.
+/// A transaction gives up a renewable latch if a read gets no answer for this long. The read may wait for a writer that waits
+/// for the latch.
 const STALLED_TIME: Duration = Duration::from_secs(1);
 
-/// The state that jobs share.
+/// The state that transactions share.
 pub(super) struct Context<'a> {
     pub(super) now: Instant,
     pub(super) backend: &'a mut Backend,
@@ -131,18 +132,18 @@ pub(super) fn is_contended(contended: &Cache<Bytes, Instant>, now: Instant, key:
 #[derive(Debug)]
 pub(super) enum Progress {
     Waits,
-    /// The job waits for the scripts of [`Job::add_scripts`].
+    /// The transaction waits for the scripts of [`Txn::add_scripts`].
     Calls,
-    /// The job has had no effect. Its only unit must also queue for these keys, and then shares jobs with their other users.
+    /// The transaction has had no effect. Its only unit must also queue for these keys, and then runs with their other users.
     Requeues(Needs),
-    /// The job has finished. Units without a result had no effect, and must run again.
+    /// The transaction has finished. Units without a result had no effect, and must run again.
     Done,
 }
 
-/// The result of one step of a job. A failure ends the job.
-pub(super) type JobResult = Result<Progress, Failure>;
+/// The result of one step of a transaction. A failure ends it.
+pub(super) type TxnResult = Result<Progress, Failure>;
 
-/// Why a job reads.
+/// Why a transaction reads.
 #[derive(Debug)]
 pub(super) enum Purpose {
     /// An attempt begins.
@@ -151,7 +152,7 @@ pub(super) enum Purpose {
     CheckPins(Vec<Seen>),
     /// The last pass has missed data.
     Supplement,
-    /// The job has nothing to write, and checks that its keys are unchanged.
+    /// The transaction has nothing to write, and checks that its keys are unchanged.
     Validate,
     /// To check that the partition of its mailbox is available, before this commit locks keys elsewhere.
     Probe(Transaction),
@@ -162,19 +163,19 @@ pub(super) enum Phase {
     Reading(Round, Purpose),
     #[default]
     Evaluating,
-    /// The job reads what a suspended script has demanded.
+    /// The transaction reads what a suspended script has demanded.
     Supplying(Round, Needs),
     /// The suspended script has yet to get this data.
     Supplied(Supply),
-    /// The job reads the listings that the last pass has missed.
+    /// The transaction reads the listings that the last pass has missed.
     Listing(Lister, Task<Result<(), Failure>>),
-    /// The job takes a latch on its scopes.
+    /// The transaction takes a latch on its scopes.
     Taking(ScopeTask),
-    /// The job has nothing to write, and checks that its latch on scopes has lasted.
+    /// The transaction has nothing to write, and checks that its latch on scopes has lasted.
     Checking(ScopeTask),
-    /// The job looks for unacknowledged deliveries of the keys that it deletes.
+    /// The transaction looks for unacknowledged deliveries of the keys that it deletes.
     Searching(Box<UnackedSearch>),
-    /// The job waits for its predecessors, and then repeats its pass.
+    /// The transaction waits for its predecessors, and then repeats its pass.
     Following,
     Committing,
 }
@@ -185,12 +186,12 @@ impl Phase {
         if let Self::Listing(lister, _) = self { lister.status.read().bytes } else { 0 }
     }
 
-    /// Whether no write of this job can still be applied.
+    /// Whether no write of this transaction can still be applied.
     pub(super) const fn may_abandon(&self) -> bool {
         !matches!(self, Self::Committing)
     }
 
-    /// Whether the job waits for the answer to a read.
+    /// Whether the transaction waits for the answer to a read.
     pub(super) const fn is_reading(&self) -> bool {
         !matches!(self, Self::Evaluating | Self::Committing)
     }
@@ -205,7 +206,7 @@ impl Phase {
     }
 }
 
-/// One try to read, evaluate and commit. After a conflict, [`Job::take_latch`] replaces it.
+/// One try to read, evaluate and commit. After a conflict, [`Txn::take_latch`] replaces it.
 #[derive(Debug, Default)]
 struct Attempt {
     link: Link,
@@ -229,12 +230,12 @@ struct Attempt {
     last_answer: Instant,
 }
 
-/// The slower methods to which failures have made a job switch. They apply to its later attempts too.
+/// The slower methods to which failures have made a transaction switch. They apply to its later attempts too.
 #[derive(Debug, Default)]
 pub(super) struct Fallbacks {
     /// Whether a commit was refused for lack of memory. Only then is it worth finding out what the edits replace.
     found_store_full: bool,
-    /// Whether the job finds deliveries itself, instead of having its commit refused for them.
+    /// Whether the transaction finds deliveries itself, instead of having its commit refused for them.
     searches_unacked: bool,
     /// Whether the next script must run alone and without guesses, since either may be why a script was aborted.
     pub(super) is_suspect: bool,
@@ -245,10 +246,10 @@ pub(super) struct Fallbacks {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Job {
+pub(super) struct Txn {
     id: u64,
     pub(super) units: Vec<Unit>,
-    /// Whether the units have separate keys, and share the job only to save commits.
+    /// Whether the units have separate keys, and share the transaction only to save commits.
     pub(super) is_grouped: bool,
     deadline: Deadline,
     pub(super) phase: Phase,
@@ -262,47 +263,48 @@ pub(super) struct Job {
     pub(super) evaluation: Evaluation,
     /// The refusal of the first unit in the latest complete evaluation, which may not be validated yet.
     refusal: Option<LimitError>,
-    /// If the job has no declared keys, those that it missed first. Their names depend on no stored data.
+    /// If the transaction has no declared keys, those that it missed first. Their names depend on no stored data.
     first_missed: Needs,
     memory: Memory,
-    /// In the bulk lane, the memory that the job's reservation must cover for its interpreter.
+    /// In the bulk lane, the memory that the transaction's reservation must cover for its interpreter.
     pub(super) allowance: Option<Allowance>,
-    /// How many rounds of reads the job has begun.
+    /// How many rounds of reads the transaction has begun.
     pub(super) rounds: u32,
     pub(super) conflicts: u64,
 }
 
-impl Job {
+impl Txn {
     pub(super) fn new(id: u64, now: Instant, units: Vec<Unit>, limits: Limits) -> Self {
         let end = units.iter().map(|unit| unit.deadline).min().unwrap_or(now);
-        let job = Self { id, inputs: Inputs::new(&units, limits), units, ..Self::default() };
-        Self { deadline: Deadline::new(now, end, job.is_merged()), ..job }
+        let txn = Self { id, inputs: Inputs::new(&units, limits), units, ..Self::default() };
+        Self { deadline: Deadline::new(now, end, txn.is_merged()), ..txn }
     }
 
-    /// Whether the job holds independent commands.
+    /// Whether the transaction holds independent commands.
     fn is_merged(&self) -> bool {
         self.units.len() > 1 || self.units[0].is_pipeline()
     }
 
-    /// An upper bound on the memory of the job's reads, writes and replies.
+    /// An upper bound on the memory of the transaction's reads, writes and replies.
     pub(super) fn bytes(&self) -> usize {
         self.read_bytes + self.phase.listing_bytes() + self.evaluation.bytes() + self.attempt.link.lent_bytes
     }
 
-    /// Whether the job has its keys to itself within this gateway, or is too large to queue. Only then may it take latches.
+    /// Whether the transaction has its keys to itself within this gateway, or is too large to queue. Only then may it take
+    /// latches.
     fn may_take_latch(&self) -> bool {
         self.units[0].contention.is_queued || self.policy().renews_latches
     }
 
-    /// Whether the job has waited too long for an interpreter or a predecessor. In the other phases, its requests time
-    /// out. In the bulk lane they do not, so this bounds the whole job.
+    /// Whether the transaction has waited too long for an interpreter or a predecessor. In the other phases, its
+    /// requests time out. In the bulk lane they do not, so this bounds the whole transaction.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
         (matches!(self.phase, Phase::Evaluating | Phase::Following)
             || self.policy().times_each_request && self.phase.may_abandon())
             && self.deadline.attempt <= now
     }
 
-    /// Whether the job's only command has worked for so long that it should continue in the bulk lane.
+    /// Whether the transaction's only command has worked for so long that it should continue in the bulk lane.
     pub(super) fn has_outgrown_lane(&self, now: Instant) -> bool {
         // The bulk lane reads nothing on demand, so a script that follows a chain of keys would need a pass for each.
         let follows_chain = 2 * self.attempt.supplies as usize > self.inputs.needs.len();
@@ -313,7 +315,7 @@ impl Job {
             && self.phase.may_abandon()
     }
 
-    /// Replaces a timeout with a refusal if the job's only command would fail again.
+    /// Replaces a timeout with a refusal if the transaction's only command would fail again.
     pub(super) fn explain(&self, now: Instant, failure: Failure) -> Failure {
         if self.is_merged() || !matches!(failure, Failure::Unavailable(_)) || failure.is_level_too_low() {
             return failure;
@@ -326,13 +328,13 @@ impl Job {
         }
     }
 
-    /// Releases the job's latch before it ends.
+    /// Releases the transaction's latch before it ends.
     pub(super) fn stop(&mut self, cx: &mut Context<'_>) {
         self.release(cx);
         self.unlink(cx, None);
         if self.policy().reserves_memory && self.phase.is_reading() {
             // No reservation would cover the answers.
-            cx.backend.cancel_reads(Reader::Job(self.id));
+            cx.backend.cancel_reads(Reader::Txn(self.id));
         }
     }
 
@@ -340,7 +342,8 @@ impl Job {
     /// transaction that waits for this latch.
     pub(super) fn tend_latch(&mut self, cx: &mut Context<'_>) {
         if self.policy().renews_latches {
-            // A wait for scopes can stall too: a job that holds keys of a later partition may write in an earlier one.
+            // A wait for scopes can stall too: a transaction that holds keys of a later partition may write in an
+            // earlier one.
             let has_stalled = self.latch.has_stalled(cx.now, self.phase.is_reading(), self.stall_time(cx));
             return if has_stalled { self.yield_latch(cx) } else { self.latch.renew(cx) };
         }
@@ -355,7 +358,7 @@ impl Job {
         }
     }
 
-    /// How long a job with a renewable latch waits for an answer.
+    /// How long a transaction with a renewable latch waits for an answer.
     fn stall_time(&self, cx: &Context<'_>) -> Duration {
         match &self.phase {
             _ if self.scopes.is_empty() => STALLED_TIME,
@@ -365,7 +368,7 @@ impl Job {
             {
                 read_timeout(cx)
             }
-            // Without its latch the job must start again, so it would never finish on a network that is merely slow.
+            // Without its latch the transaction must start again, so it would never finish on a network that is merely slow.
             _ => STALLED_TIME * self.scopes.latches,
         }
     }
@@ -395,7 +398,7 @@ impl Job {
         }
     }
 
-    pub(super) fn start(&mut self, cx: &mut Context<'_>) -> JobResult {
+    pub(super) fn start(&mut self, cx: &mut Context<'_>) -> TxnResult {
         if self.units.len() > 1 {
             // The mark must not expire while the keys are busy, since new units would then bypass their queues.
             self.units[0].contention.hot_keys.iter().for_each(|(key, _)| cx.mark_contended(key));
@@ -432,7 +435,7 @@ impl Job {
         if self.may_follow(cx) {
             wants.for_each_selection(|key, selection| cx.pipeline.widen(key, selection));
         }
-        Round::start(cx.backend, Reader::Job(self.id), mode, wants, self.deadline)
+        Round::start(cx.backend, Reader::Txn(self.id), mode, wants, self.deadline)
     }
 
     fn begin_round(&mut self, cx: &mut Context<'_>, mode: Mode, wants: Wants, purpose: Purpose) -> Progress {
@@ -460,19 +463,19 @@ impl Job {
         self.begin_round(cx, mode, wants, Purpose::Start)
     }
 
-    /// Whether the job's only unit may still start over in the queues of undeclared keys.
+    /// Whether the transaction's only unit may still start over in the queues of undeclared keys.
     fn may_requeue(&self) -> bool {
         self.latch.count == 0
             && matches!(&self.units[..], [unit] if unit.contention.is_queued && unit.contention.hot_keys.is_empty())
     }
 
-    /// Ends the job without effect. Its units run again.
+    /// Ends the transaction without effect. Its units run again.
     fn abandon(&mut self) -> Progress {
         self.evaluation = Evaluation::default();
         Progress::Done
     }
 
-    /// Begins a new attempt, with a latch on its keys, unless the units are better off in another job.
+    /// Begins a new attempt, with a latch on its keys, unless the units are better off in another transaction.
     fn take_latch(&mut self, cx: &mut Context<'_>) -> Progress {
         if self.is_grouped && !mutated!(cx.backend, GroupedCommitWaits) {
             return self.abandon();
@@ -520,7 +523,7 @@ impl Job {
         self.read(cx, mode)
     }
 
-    pub(super) fn handle_answer(&mut self, cx: &mut Context<'_>, part: usize, outcome: Outcome) -> JobResult {
+    pub(super) fn handle_answer(&mut self, cx: &mut Context<'_>, part: usize, outcome: Outcome) -> TxnResult {
         self.attempt.last_answer = cx.now;
         if !self.phase.may_abandon()
             && let Some(progress) = self.end_link(cx, &outcome)
@@ -571,9 +574,9 @@ impl Job {
     }
 
     /// Continues after an answer to the current round.
-    fn on_read(&mut self, cx: &mut Context<'_>, handled: Result<(), Failure>) -> JobResult {
+    fn on_read(&mut self, cx: &mut Context<'_>, handled: Result<(), Failure>) -> TxnResult {
         let Phase::Reading(round, purpose) = std::mem::take(&mut self.phase) else {
-            unreachable!("the job reads")
+            unreachable!("the transaction reads")
         };
         match purpose {
             Purpose::Start => self.read_bytes = round.bytes,
@@ -601,7 +604,7 @@ impl Job {
         }
     }
 
-    fn on_started(&mut self, cx: &mut Context<'_>, round: Round) -> JobResult {
+    fn on_started(&mut self, cx: &mut Context<'_>, round: Round) -> TxnResult {
         if matches!(self.units[0].kind, Kind::Watch) {
             let watch = |(key, seen): (&Bytes, Seen)| Watch {
                 key: Bytes::copy_from_slice(key),
@@ -626,7 +629,7 @@ impl Job {
     }
 
     /// Starts over after a key has changed between two reads.
-    fn on_changed(&mut self, cx: &mut Context<'_>) -> JobResult {
+    fn on_changed(&mut self, cx: &mut Context<'_>) -> TxnResult {
         if self.may_take_latch() {
             Ok(self.take_latch(cx))
         } else if self.units[0].is_pipeline() {
@@ -634,7 +637,7 @@ impl Job {
             Err(Failure::Unmergeable)
         } else {
             // Run the read again through the gateway's queues, where it shares a latch with the other users of its keys.
-            self.units[0].method = Method::QueuedJob;
+            self.units[0].method = Method::QueuedTxn;
             Ok(self.abandon())
         }
     }

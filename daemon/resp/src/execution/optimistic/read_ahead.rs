@@ -1,8 +1,8 @@
-//! Widens one script's demand to the later calls of that script in its job.
+//! Widens one script's demand to the later calls of that script in its optimistic transaction.
 //!
-//! Suspending a script costs about as much as a whole run of a job queue's script. At first, therefore, only a job's
-//! first call of each script makes demands. The other calls guess, and most of them miss no key, because the job reads
-//! ahead for the names that they will probably build.
+//! Suspending a script costs about as much as a whole run of a job queue's script. At first, therefore, only a
+//! transaction's first call of each script makes demands. The other calls guess, and most of them miss no key, because
+//! the transaction reads ahead for the names that they will probably build.
 
 use bytes::Bytes;
 use haystack_commands::buffer::Needs;
@@ -50,7 +50,7 @@ pub(super) fn keys_ahead(
             let part = place.map_or(call.keys.get(at), |(end, skip)| element(at, (end, skip + distance)));
             let Some(part) = part.filter(|part| part.len() <= NAME_BYTES_MAX) else { break };
             let name = Bytes::from([&key[..start], part, &key[start + own.len()..]].concat());
-            // A key of another database would send the job's messages through another mailbox, out of order.
+            // A key of another database would send the transaction's messages through another mailbox, out of order.
             if Database::split(&name).0 == Database::split(key).0 && call.may_use(&name) {
                 ahead.insert(name, need.without_rows());
             }

@@ -1,4 +1,5 @@
-//! Tells a job that is too slow for its timeout from one that was kept waiting. Only the latter may get `TRYAGAIN`.
+//! Tells an optimistic transaction that is too slow for its timeout from one that was kept waiting. Only the latter may
+//! get `TRYAGAIN`.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use haystack_wire::Instant;
 
 /// A read that takes longer than this is waiting for a lock or a leader.
 const READ_TIME_MAX: Duration = Duration::from_millis(50);
-/// A job that has worked for less was given too little time to judge it.
+/// A transaction that has worked for less was given too little time to judge it.
 const WORK_TIME_MIN: Duration = Duration::from_millis(250);
 
 /// The time that one attempt has spent on running its scripts, and on reading what they have missed.

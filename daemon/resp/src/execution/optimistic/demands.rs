@@ -1,16 +1,17 @@
 //! Reads local data for a suspended script.
 //!
-//! When `redis.call` misses data, the interpreter writes a *demand* to its pipe, and blocks until the job answers with a
-//! *supply*. The command then runs again. A write cannot be undone, so its unknown keys are demanded beforehand. Supplied
-//! keys are validated like any others, further rows must have the version that the job read first, and a supply never
-//! replaces a key that the job has written.
+//! When `redis.call` misses data, the interpreter writes a *demand* to its pipe, and blocks until the optimistic
+//! transaction answers with a *supply*. The command then runs again. A write cannot be undone, so its unknown keys are
+//! demanded beforehand. Supplied keys are validated like any others, further rows must have the version that the
+//! transaction read first, and a supply never replaces a key that the transaction has written.
 //!
 //! A demand costs up to four context switches, whereas guessing costs one round trip and one run of the script for all
-//! misses of a pass. The job therefore declines a demand if another daemon leads the key's partition, or after many
-//! demands. It also declines one that waits for a locked key, since the batch's other scripts would wait with it. A
-//! marker (`executor/markers.rs`) tells such a read from one that a busy host delays.
+//! misses of a pass. The transaction therefore declines a demand if another daemon leads the key's partition, or after
+//! many demands. It also declines one that waits for a locked key, since the batch's other scripts would wait with it.
+//! A marker (`executor/markers.rs`) tells such a read from one that a busy host delays.
 //!
-//! Whatever is unusual about a demand, the job declines it. The script then guesses, and the end of the pass handles the miss.
+//! Whatever is unusual about a demand, the transaction declines it. The script then guesses, and the end of the pass handles
+//! the miss.
 
 use bytes::Bytes;
 use haystack_commands::buffer::{Misses, Needs};
@@ -19,7 +20,7 @@ use haystack_instrument::mutated;
 
 use super::passes::read_rows_ahead;
 use super::read_ahead::keys_ahead;
-use super::{Context, Job, Phase, is_contended};
+use super::{Context, Phase, Txn, is_contended};
 use crate::execution::backend::{Backend, Outcome, Reader};
 use crate::execution::snapshot::{Mode, Round, Seen};
 
@@ -33,7 +34,7 @@ fn is_local(backend: &Backend, key: &[u8]) -> bool {
     backend.partition(key).is_some_and(|group| backend.leads(group))
 }
 
-impl Job {
+impl Txn {
     /// How many demands a script of this pass may make.
     pub(super) fn demands_allowed(&self) -> u32 {
         // A listing must not show a key that the script then finds deleted, so its keys are read between passes.
@@ -43,7 +44,7 @@ impl Job {
         if is_allowed { DEMANDS_MIN << self.attempt.passes.min(DOUBLINGS_MAX) } else { 0 }
     }
 
-    /// Starts the read for a demand, unless the job declines it.
+    /// Starts the read for a demand, unless the transaction declines it.
     pub(in crate::execution) fn handle_demand(&mut self, cx: &mut Context<'_>, demand: Demand) {
         if let Some(needs) = self.plan_demand(cx, demand) {
             self.phase = Phase::Supplying(self.round(cx, Mode::Peek, &needs), needs);
@@ -83,7 +84,7 @@ impl Job {
         if round.handle_answer(cx.backend, part, outcome).is_err()
             || self.read_bytes + round.bytes > self.inputs.limits.result_bytes
         {
-            return cx.backend.cancel_reads(Reader::Job(self.id));
+            return cx.backend.cancel_reads(Reader::Txn(self.id));
         }
         if round.is_complete() {
             self.follow(cx, needs.keys().zip(&mut round.seen));
@@ -100,7 +101,7 @@ impl Job {
         }
     }
 
-    /// Adds a read to the job's inputs, so that the commit or the validation covers it.
+    /// Adds a read to the transaction's inputs, so that the commit or the validation covers it.
     fn add_demanded(&mut self, cx: &Context<'_>, needs: Needs, round: Round) {
         let mut supply = Supply::default();
         for ((key, need), seen) in needs.iter().zip(&round.seen) {
@@ -120,9 +121,10 @@ impl Job {
     /// Ends a suspension. A read that is still in flight is given up.
     pub(in crate::execution) fn take_supply(&mut self, backend: &mut Backend) -> Supply {
         if self.phase.is_supplying() {
-            backend.cancel_reads(Reader::Job(self.id));
+            backend.cancel_reads(Reader::Txn(self.id));
         }
-        // The first scripts read for the later ones. If that used up the job's time, the next job would repeat the reads.
+        // The first scripts read for the later ones. If that used up the transaction's time, the next transaction would
+        // repeat the reads.
         if self.evaluation.position() == (0, 0) {
             self.attempt.pass_start = backend.now;
         }

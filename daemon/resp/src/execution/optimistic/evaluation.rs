@@ -1,11 +1,12 @@
 //! Evaluates a batch of units in order, on one reading of their keys.
 //!
-//! An error that Redis does not have, such as an exceeded limit, is a `LimitError`, and ends the job's pass. If other
-//! commands precede the refused unit, they commit without it, and it runs first in the next job. Otherwise its writes are
-//! discarded, and it moves to the bulk lane if that has a higher limit. A final refusal is validated like a read.
+//! An error that Redis does not have, such as an exceeded limit, is a `LimitError`, and ends the optimistic transaction's
+//! pass. If other commands precede the refused unit, they commit without it, and it runs first in the next transaction.
+//! Otherwise its writes are discarded, and it moves to the bulk lane if that has a higher limit. A final refusal is
+//! validated like a read.
 //!
-//! A timeout becomes a refusal if the unit's own scripts and reads have used two thirds of the time (`job/effort.rs`),
-//! since a retry would end in the same way.
+//! A timeout becomes a refusal if the unit's own scripts and reads have used two thirds of the time
+//! (`optimistic/effort.rs`), since a retry would end in the same way.
 
 use std::collections::BTreeSet;
 
@@ -179,7 +180,8 @@ impl Evaluation {
     /// Discards a pass that a refusal has ended, and returns whether it did. The next pass has either only the commands
     /// before the refused one, or only the refusal. A command thus never fails because others have used up a shared limit.
     ///
-    /// The job validates a refusal like any other result, since reading a state that never existed may have caused it.
+    /// The transaction validates a refusal like any other result, since reading a state that never existed may have
+    /// caused it.
     pub(super) fn undo_refused(&mut self, units: &[Unit], inputs: &Inputs) -> Result<bool, LimitError> {
         let Some((start, error)) = self.refusal.take() else { return Ok(false) };
         // A pipeline's ticket covers all steps before the first that may miss data, so no commit may end among those.
