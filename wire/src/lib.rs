@@ -28,18 +28,18 @@
 //! | Boot | One run of a durable node |
 //! | Chain hash | A hash of all log entries below an index. Logs with equal hashes agree up to there |
 //! | Fence | A log entry that settles a write's sequence number: it returns the write's reply, or ensures that the write never applies |
-//! | Primary partition | The partition that owns a transaction's highest slot, and decides the transaction |
 //! | Large commit | A commit that need not fit one log entry |
+//! | Latch | A leader's grant of some keys to one client, from its read to its commit. It is not logged, and safety does not depend on it |
 //! | Lock | A transaction's replicated hold on a key. Reads, writes and expiry of the key wait for it |
 //! | Named lock | A key with a time to live that applications use for mutual exclusion |
 //! | Participant | A partition of a transaction other than its primary |
+//! | Primary partition | The partition that owns a transaction's highest slot, and decides the transaction |
 //! | Promise | A replica's commitment to reject lower ballots |
 //! | Read round | The exchange by which a majority confirms a leader for the reads that arrived before it |
 //! | Round | One exchange of heartbeats in a group |
 //! | Stop-sign | The last log entry of a view, which names the next view's replicas |
 //! | Sync | The message that makes a follower's log equal to its new leader's |
 //! | Tombstone | The record that a node must never vote in a view again |
-//! | Latch | A leader's grant of some keys to one client, from its read to its commit. It is not logged, and safety does not depend on it |
 //! | Watch history | The recent changes that a partition keeps for its watchers |
 
 pub mod address;

@@ -19,17 +19,17 @@
 //!
 //! | Term | Meaning |
 //! |---|---|
-//! | Unacknowledged delivery | The stored copy of a popped element, which returns to its queue unless the client consumes it. Names say `unacked` |
-//! | Delivery lease | The version of a gateway's list of unacknowledged deliveries, which it keeps changing to show that it runs |
 //! | Consumer group | Redis's group of readers of a stream |
+//! | Delivery lease | The version of a gateway's list of unacknowledged deliveries, which it keeps changing to show that it runs |
 //! | Early unit | A unit that starts before the previous one of its connection has its reply |
 //! | Executor | The part of a gateway that runs units |
 //! | Gateway | The state machine that turns Redis commands into requests of the native client. Each Redis thread has one |
-//! | Optimistic transaction | The execution of a batch of units: read, evaluate, then commit or validate. Names say `Txn` |
-//! | Lane | Where a unit runs: in the *ordinary lane* of the gateways with connections, or in the *bulk lane*, a further gateway for large units |
-//! | Write buffer | An optimistic transaction's private copy of some keys and rows, on which it evaluates commands (`daemon/commands`) |
 //! | Job | An application's task in a queue |
+//! | Lane | Where a unit runs: in the *ordinary lane* of the gateways with connections, or in the *bulk lane*, a further gateway for large units |
+//! | Optimistic transaction | The execution of a batch of units: read, evaluate, then commit or validate. Names say `Txn` |
+//! | Unacknowledged delivery | The stored copy of a popped element, which returns to its queue unless the client consumes it. Names say `unacked` |
 //! | Unit | Commands of one connection that take effect together: one command, a transaction, a script or a part of a pipeline |
+//! | Write buffer | An optimistic transaction's private copy of some keys and rows, on which it evaluates commands (`daemon/commands`) |
 
 mod cache;
 mod connections;

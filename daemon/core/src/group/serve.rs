@@ -68,7 +68,7 @@ fn without_locks(store: &Store, at: LogIndex, mut entries: Vec<Listed>, more: bo
     }
 }
 
-/// Notes the keys that a read has found and used (docs/internals/redis.md#uses-of-cached-keys).
+/// Notes the keys that a read has found and used (daemon/resp/src/execution/uses.rs).
 pub(super) fn note_found(rows: &mut Rows, target: &Target, outcome: &Outcome) {
     match (target, outcome) {
         (Target::Get(key), Outcome::Read { found: Some(_), .. }) => rows.note_read(key),

@@ -1,5 +1,8 @@
-//! Tells leaders which keys were used, where the read that fetched them only looked
-//! (docs/internals/redis.md#uses-of-cached-keys).
+//! Tells leaders which keys were used, where the read that fetched them only looked.
+//!
+//! A leader counts a read of a value as a use of its key, unless the read has `Selector::Look`. An optimistic transaction
+//! only looks if it serves a script, or any command that does not count as a use. The gateway then reports the used keys
+//! in a second read, for which no reply waits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

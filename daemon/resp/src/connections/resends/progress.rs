@@ -2,7 +2,8 @@
 //!
 //! A client closes its connection before it resends. One thread therefore sees the close first. With several, each thread
 //! publishes its unanswered writes. A pipeline that may repeat one waits until that write's thread has handled all that
-//! arrived before it. No other pipeline waits.
+//! arrived before it. It is refused if that thread stays stalled for two thirds of the command's time. No other
+//! pipeline waits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
