@@ -14,7 +14,7 @@
 //!
 //! A gateway learns of other gateways' writes from `Wait` queries. Each names some keys of one partition, with the
 //! versions in which the gateway has found nothing to pop. The leader (`daemon/core/src/group/waits.rs`) answers at once
-//! if a key is not as the gateway saw it. Otherwise it answers when one of the keys is edited, or a stream is deleted.
+//! if a key is not as the gateway saw it. Otherwise it answers when the version of one of the keys changes.
 //!
 //! Nothing is logged. A change of leader or view refuses the held queries, and the gateway sends them again. A query also
 //! ends after about 500 ms. The leader confirms that answer like a read, so a deposed leader stays silent, and the native

@@ -17,7 +17,7 @@ fn a_refusal_without_a_reason_gets_the_one_that_its_request_allows() {
     let guard = |commit: &mut Commit| commit.absences = [(key(0), LogIndex(1))].into();
     for (request, refusal) in [
         (increment(&[0]), Refusal::Forbidden),
-        (write(), Refusal::Declined(Decline::BlindWrite)),
+        (blind_write(), Refusal::Declined(Decline::BlindWrite)),
         (merged(increment(&[0])), Refusal::Declined(Decline::Watched)),
         (merged(increment(&[0, 7])), Refusal::Declined(Decline::Watched)),
         (changed(merged(increment(&[0])), unacked), Refusal::Declined(Decline::Unacked)),
@@ -34,7 +34,7 @@ fn a_refusal_without_a_reason_gets_the_one_that_its_request_allows() {
 fn a_write_that_is_refused_after_a_lost_attempt_fails_only_once_it_is_fenced() {
     let flush = Request::Flush(Flush::new(Slot(0), []).unwrap());
     let refusal = Refusal::Declined(Decline::BlindWrite);
-    for request in [write(), flush, Operation::put(key(0), "v").into(), increment(&[0])] {
+    for request in [blind_write(), flush, Operation::put(key(0), "v").into(), increment(&[0])] {
         let mut sim = ClientSim::ready(1);
         sim.daemons[0].script = [Act::Serve, Act::Ignore, Act::Refuse(refusal.clone())].into();
         assert_eq!(sim.request(request, 5000), Err(Error::Refused(refusal.clone())));
