@@ -70,9 +70,6 @@ struct Cli {
     /// Prints the scenario and the daemons' logs.
     #[structopt(long)]
     verbose: bool,
-    /// Writes the history of client operations to this file, as JSON lines.
-    #[structopt(long, parse(from_os_str), requires = "seed")]
-    history: Option<PathBuf>,
     /// Prints the coverage table.
     #[structopt(long)]
     coverage: bool,
@@ -117,7 +114,6 @@ impl Cli {
             ("--at-most", !self.at_most.is_empty()),
             ("--twice", self.twice),
             ("--shrink", self.shrink),
-            ("--history", self.history.is_some()),
         ];
         let ignored = ignored.into_iter().find(|(_, is_given)| *is_given).map(|(name, _)| name);
         match modes.next().or(ignored) {
@@ -141,7 +137,6 @@ impl Cli {
             mutations: self.broken_rules()?,
             safety_only: self.broken_rules()? != haystack_core::mutation::Mutations::none(),
             verbose: self.verbose,
-            history: self.history.is_some(),
             ..self.combination.options()?
         })
     }
@@ -255,12 +250,6 @@ fn one(cli: &Cli, seed: u64, options: &Options) -> ExitCode {
         };
     }
     let report = run(seed, options);
-    if let Some(path) = &cli.history
-        && let Err(error) = std::fs::write(path, &report.history)
-    {
-        eprintln!("haystack-sim: cannot write {}: {error}", path.display());
-        return ExitCode::from(2);
-    }
     if cli.coverage {
         print!("{}", report.coverage);
     }
@@ -362,7 +351,7 @@ mod tests {
     use combination::flags_of;
 
     /// The options that select, restrict or report runs, and add no behavior to them.
-    const CONTROLS: &str = "--at-most --coverage --from --history --jobs --keep-going --mutation --mutations \
+    const CONTROLS: &str = "--at-most --coverage --from --jobs --keep-going --mutation --mutations \
         --scenario --scenarios --seed --seeds --shrink --transcript --twice --until --verbose --without";
 
     #[test]

@@ -203,20 +203,17 @@ impl Injector {
         let fault = Fault::ALL[kind];
         let lasts = self.dice.magnitude(10 * MILLIS, world.scenario.lasts);
         match fault {
-            Fault::Depose => return self.depose(world, now),
-            Fault::Constrained => return self.constrain(world, now),
-            Fault::Zombie => return self.make_zombie(world, now),
+            Fault::Depose => return self.depose(world),
+            Fault::Constrained => return self.constrain(world),
+            Fault::Zombie => return self.make_zombie(world),
             Fault::Carousel => return self.begin_carousel(world, now),
             _ => {}
         }
         let Some(ongoing) = self.begin(world, fault) else { return };
         world.trace.mix(now ^ ((kind as u64) << 48));
-        let mut end = now;
         if let Some(ongoing) = ongoing {
-            end += lasts;
             self.lasts(world, ongoing, lasts, Some(fault));
         }
-        world.record.history.note(fault.name(), now, end);
     }
 
     /// Registers an active fault, schedules its end after `nanos`, and returns its ID.

@@ -1,13 +1,10 @@
-//! The history of client operations, and its JSON output.
-
-use std::io::{self, Write};
+//! The history of client operations.
 
 use haystack_wire::ids::{GroupId, SessionId};
-use serde_json::{Map, Value as Json, json};
 
 use crate::check::linear::{Action, Answer, Call, Held};
 use crate::check::witness;
-use crate::value::{self, Value};
+use crate::value::Value;
 
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,28 +65,14 @@ impl Op {
     }
 }
 
-/// The name, start time and end time of a fault, for the JSON output.
-#[derive(Clone, Debug)]
-pub(crate) struct Note {
-    pub(crate) what: &'static str,
-    pub(crate) start: u64,
-    pub(crate) end: u64,
-}
-
 /// A run's history.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) ops: Vec<Op>,
-    pub(crate) notes: Vec<Note>,
     clients: u32,
 }
 
 impl History {
-    /// Records when a fault starts and ends.
-    pub(crate) fn note(&mut self, what: &'static str, start: u64, end: u64) {
-        self.notes.push(Note { what, start, end });
-    }
-
     /// Allocates a new client number.
     pub(crate) const fn client(&mut self) -> u32 {
         self.clients += 1;
@@ -133,66 +116,6 @@ impl History {
             Status::Failed => (done, failed + 1, open),
             Status::Pending | Status::Unknown => (done, failed, open + 1),
         })
-    }
-
-    fn text(&self, held: Held) -> Json {
-        let name = |value: Value| {
-            let length = self.ops.get(value as usize - 1).map_or(0, |op| op.length);
-            Json::String(value::name(value, length))
-        };
-        held.map_or(Json::Null, name)
-    }
-
-    /// Writes the history as JSON lines.
-    ///
-    /// # Errors
-    /// If writing to `out` fails.
-    pub(crate) fn write(&self, keys: &[String], out: &mut impl Write) -> io::Result<()> {
-        for op in &self.ops {
-            let mut line = Map::new();
-            line.insert("client".into(), json!(op.client));
-            let (name, value) = match op.action {
-                Action::Get => ("get", None),
-                Action::Put(value) => ("put", Some(value)),
-                Action::Delete => ("delete", None),
-                Action::Cas { new, .. } => ("cas", Some(new)),
-            };
-            line.insert("op".into(), json!(name));
-            line.insert("key".into(), json!(keys[op.key as usize]));
-            if value.is_some() {
-                line.insert("value".into(), self.text(value));
-            }
-            if let Action::Cas { expect, .. } = op.action {
-                line.insert("expect".into(), self.text(expect));
-            }
-            line.insert("start_ns".into(), json!(op.start));
-            line.insert("end_ns".into(), json!(op.end));
-            let (status, result) = match op.status {
-                Status::Pending | Status::Unknown => ("unknown", None),
-                Status::Failed => ("fail", None),
-                Status::Done(held) => {
-                    let saw = matches!(op.action, Action::Get | Action::Delete).then_some(held);
-                    ("ok", saw)
-                }
-                Status::Mismatch(held) => ("mismatch", Some(held)),
-            };
-            line.insert("status".into(), json!(status));
-            if let Some(held) = result {
-                line.insert("result".into(), self.text(held));
-            }
-            if let Some(group) = op.group {
-                line.insert("group".into(), json!(group.0));
-            }
-            if let Some(position) = op.position {
-                line.insert("position".into(), json!(position));
-            }
-            writeln!(out, "{}", Json::Object(line))?;
-        }
-        for note in &self.notes {
-            let line = json!({ "note": note.what, "start_ns": note.start, "end_ns": note.end });
-            writeln!(out, "{line}")?;
-        }
-        Ok(())
     }
 }
 

@@ -33,8 +33,6 @@ pub struct Report {
     pub ops: (usize, usize, usize),
     /// Entries in all logs.
     pub entries: u64,
-    /// The history as JSON lines, if it was asked for.
-    pub history: Vec<u8>,
 }
 
 /// Adds the network's fault counters.

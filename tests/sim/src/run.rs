@@ -156,14 +156,6 @@ fn run_once(seed: u64, options: &Options) -> Report {
         println!("{}", describe(&sim.world, true));
     }
     report::count_all(&mut sim, searches);
-    let mut history = Vec::new();
-    if options.history {
-        sim.world
-            .record
-            .history
-            .write(&sim.world.record.keys, &mut history)
-            .expect("writing to a Vec cannot fail");
-    }
     let drawn = sim.world.scenario.features.clone();
     Report {
         seed,
@@ -175,7 +167,6 @@ fn run_once(seed: u64, options: &Options) -> Report {
         ops: sim.world.record.history.counts(),
         entries: sim.world.record.references.iter().map(|(_, reference)| reference.own()).sum(),
         coverage: sim.world.coverage,
-        history,
     }
 }
 

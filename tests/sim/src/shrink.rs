@@ -8,7 +8,7 @@ use crate::scenario::options::{AtMost, Options, Size, faults};
 /// Removes faults and reduces sizes as long as a seed still violates the same property. Returns the resulting options
 /// and their violation.
 pub fn shrink(seed: u64, options: &Options) -> Option<(Options, Violation)> {
-    let mut options = Options { history: false, verbose: false, ..options.clone() };
+    let mut options = Options { verbose: false, ..options.clone() };
     let mut violation = run(seed, &options).violation?;
     let property = violation.property;
     let mut try_out = |tried: Options, options: &mut Options| {

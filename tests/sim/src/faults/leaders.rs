@@ -47,7 +47,6 @@ impl Injector {
             }
             _ => {}
         }
-        let now = world.now();
         if fault == Fault::Carousel {
             if let Some((fault, _)) = self.carousel {
                 self.ends(world, fault);
@@ -71,11 +70,10 @@ impl Injector {
         };
         break_links(world, &link_faults);
         self.lasts(world, Effect::Links(link_faults), lasts, Some(fault));
-        world.record.history.note(fault.name(), now, now + lasts);
     }
 
     /// Cuts a leader's link to one follower, and later its links to the other peers.
-    pub(super) fn depose(&mut self, world: &mut World, now: u64) {
+    pub(super) fn depose(&mut self, world: &mut World) {
         let leaders = leaders_of(world, |_| true);
         let Some(leader) = self.dice.pick(&leaders) else { return };
         let others: Vec<usize> = world.daemons().filter(|host| *host != leader).collect();
@@ -90,13 +88,11 @@ impl Injector {
             cut.flat_map(|host| [(leader, *host, LinkFault::Cut), (*host, leader, LinkFault::Cut)]).collect();
         let isolated = self.dice.magnitude(300 * MILLIS, 4 * SECONDS);
         self.follows.insert(fault, (Effect::Links(then), isolated, Fault::Depose));
-        let end = now + lags + isolated;
-        world.record.history.note(Fault::Depose.name(), now, end);
     }
 
     /// Isolates a follower briefly so that it lags. Then isolates the leader, and lets the others reach only that
     /// follower.
-    pub(super) fn constrain(&mut self, world: &mut World, now: u64) {
+    pub(super) fn constrain(&mut self, world: &mut World) {
         let leaders = leaders_of(world, |_| true);
         let Some(leader) = self.dice.pick(&leaders) else { return };
         let daemons = world.daemons();
@@ -113,7 +109,6 @@ impl Injector {
         let fault = self.lasts(world, Effect::Links(first), lags, None);
         let lasts = self.dice.magnitude(300 * MILLIS, 4 * SECONDS);
         self.follows.insert(fault, (Effect::Links(then), lasts, Fault::Constrained));
-        world.record.history.note(Fault::Constrained.name(), now, now + lags + lasts);
     }
 
     /// Starts a [`Fault::Carousel`] of a few seconds, unless one is active.
@@ -122,7 +117,6 @@ impl Injector {
             return;
         }
         let until = now + self.dice.range(2 * SECONDS, 6 * SECONDS);
-        world.record.history.note(Fault::Carousel.name(), now, until);
         self.turn_carousel(world, until);
     }
 
@@ -144,7 +138,7 @@ impl Injector {
 
     /// Pauses a leader and delays the messages sent to it. By the time it resumes, another leader may have been
     /// elected, but the old leader still receives acknowledgements sent before that election.
-    pub(super) fn make_zombie(&mut self, world: &mut World, now: u64) {
+    pub(super) fn make_zombie(&mut self, world: &mut World) {
         let leaders = leaders_of(world, |_| true);
         let Some(leader) = self.dice.pick(&leaders) else { return };
         let dice = &mut self.dice;
@@ -157,7 +151,5 @@ impl Injector {
         self.lasts(world, Effect::Links(news), soon + 2 * late, None);
         let before = self.lasts(world, Effect::Links(Vec::new()), soon, None);
         self.follows.insert(before, (Effect::Paused(vec![leader]), still, Fault::Zombie));
-        let end = now + soon + 2 * late;
-        world.record.history.note(Fault::Zombie.name(), now, end);
     }
 }

@@ -42,8 +42,6 @@ pub struct Options {
     pub twice: bool,
     /// Whether the daemons' logs are printed.
     pub verbose: bool,
-    /// Whether the report includes the operation history.
-    pub history: bool,
 }
 
 /// The names that [`Options::without`] accepts.
