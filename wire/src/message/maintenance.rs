@@ -186,11 +186,6 @@ impl Condition {
     pub const fn healthy(supported: Level) -> Self {
         Self { supported, disk: DiskState::Healthy, volatile: false, halted: 0, vacant: 0, quarantined: 0 }
     }
-
-    /// Whether the disk and all replicas work.
-    pub fn is_healthy(self) -> bool {
-        self == Self::healthy(self.supported)
-    }
 }
 
 tagged!(Maintenance {

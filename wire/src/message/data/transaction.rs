@@ -353,14 +353,6 @@ impl Transaction {
         }
     }
 
-    /// The transaction's only operation, if it always runs exactly one.
-    pub fn as_single(&self) -> Option<&Op> {
-        match &self.then[..] {
-            [op] if self.conditions.is_empty() => Some(op),
-            _ => None,
-        }
-    }
-
     /// The key, the feed and the payload of the transaction's [post](Action::Post), if it has one.
     pub fn post(&self) -> Option<(&Bytes, Feed, &Bytes)> {
         let Op { key, action: Action::Post { feed, payload } } = self.then.last()? else { return None };
