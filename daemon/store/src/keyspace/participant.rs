@@ -117,8 +117,9 @@ impl Keyspace {
             return self.rows.refuse_slot(refusal);
         }
         if self.large_commits().has_parts(id) {
-            // Releasing a large commit's locks here would expose its keys before its slices have been applied.
-            return Outcome::Refused(Refusal::Malformed);
+            // Releasing a large commit's locks here would expose its keys before its slices have been applied. Only its
+            // own calls have that right. The call is not `Malformed`, on which a replica halts.
+            return Outcome::Refused(Refusal::Forbidden);
         }
         self.prefetch_keys(updates.iter().map(|update| &update.key));
         let mut changes = SmallVec::<[_; 8]>::new();

@@ -144,7 +144,8 @@ fn an_aborted_commit_cannot_be_decided_and_leaves_nothing() {
     let commit = log.open_commit();
     let (decide, share) = log.stage_all(commit, &[putting(&A, "a")]);
     // Recovery must not take the locks for abandoned ones.
-    log.call(100 * SECOND, &Call::Finish { id: commit, updates: Vec::new(), unchanged: vec![A] });
+    let finish = Call::Finish { id: commit, updates: Vec::new(), unchanged: vec![A] };
+    assert_eq!(log.call(100 * SECOND, &finish), Outcome::Refused(Refusal::Forbidden));
     assert!(
         log.store.locks().is_locked(&A) && log.store.locks().overdue_transactions(100 * SECOND).is_empty()
     );
