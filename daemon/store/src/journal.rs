@@ -16,8 +16,8 @@ pub struct Journal {
     /// For each change, its key's length and its log entry.
     changes: Vec<(usize, LogIndex)>,
     has_gaps: bool,
-    /// Whether strings and deadlines are listed too. Otherwise only changes from or to an empty record are, which is how
-    /// collections are stored.
+    /// Whether every change is listed. Otherwise only those from or to an empty record are, which is how collections are
+    /// stored.
     pub lists_all: bool,
 }
 

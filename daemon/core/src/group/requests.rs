@@ -51,7 +51,7 @@ const STAGING_DIVISOR: u64 = 4;
 const WANTED_ROOM_MIN: i64 = 4 << 10;
 /// Writes that crowd each other out ask for up to one part in this many of the attainable bytes.
 const CROWDED_DIVISOR: i64 = 3;
-/// One flush times out about this many waiting requests. A `Wait` query counts once for each of its keys.
+/// One loop iteration times out about this many waiting requests. A `Wait` query counts once for each of its keys.
 const TIMEOUTS_MAX: usize = 4096;
 
 /// Bytes by which a partition may grow. Negative if a node is over its limit.
@@ -725,7 +725,7 @@ impl Requests {
     /// Passes the store's list of changed keys to the `Wait` queries and the trackers.
     fn read_journal(&mut self, cx: &mut Context<'_>) {
         let Machine::Data(store) = &mut cx.replica.machine else { return };
-        // A store without a journal has replaced the one that the trackers knew.
+        // Nobody knows what has changed in a store without a journal. It is new to the trackers, or has replaced the one they knew.
         let mut journal = store.rows_mut().journal.take().unwrap_or_else(|| Box::new(Journal::with_gap()));
         self.waits.wake(cx, &mut self.waiting, &journal);
         if let Some(trackers) = &mut self.trackers {

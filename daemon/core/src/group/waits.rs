@@ -19,7 +19,8 @@ use crate::store::{Journal, Store};
 
 /// The most keys in the held queries of one partition. Each takes at most about 400 bytes.
 pub(super) const HELD_KEYS_MAX: usize = 131_072;
-/// One flush wakes the queries of this many keys. The others stay until their deadlines, and their renewals find the change.
+/// One loop iteration wakes the queries of this many keys. The others stay until their deadlines, and their renewals find the
+/// change.
 const WOKEN_KEYS_MAX: usize = 4096;
 
 /// A key's hash, its query, and its position there. A collision only causes a needless wake-up.
@@ -94,17 +95,14 @@ impl Waits {
         let Some(store) = cx.replica.store().filter(|_| !self.is_empty()) else { return };
         let mut changed = Vec::new();
         for (key, _) in journal.changes() {
-            // The change may precede a query, or concern only the key's deadline. A key in the middle of a large commit is
-            // listed again with its last piece.
+            // The change may precede a query, or concern only the key's deadline.
             let version = LazyCell::new(|| version_of(store, key));
-            let outdated = self.keys.extract_if(entries_of(key), |_, seen| {
-                *seen != *version && store.large_commits().holder_of(key).is_none()
-            });
+            let outdated = self.keys.extract_if(entries_of(key), |_, seen| *seen != *version);
             changed.extend(outdated.take(WOKEN_KEYS_MAX - changed.len()));
         }
-        // `FLUSHDB` may have deleted any key that existed.
+        // After `FLUSHDB` or an overflow of the journal, any key may have changed. A needless wake-up costs one read.
         if journal.has_gaps() {
-            changed.extend(self.keys.extract_if(.., |_, seen| seen.is_some()).take(WOKEN_KEYS_MAX));
+            changed.extend(self.keys.extract_if(.., |_, _| true).take(WOKEN_KEYS_MAX));
         }
         let mut woken: BTreeMap<Ticket, Vec<u32>> = BTreeMap::new();
         for ((_, ticket, position), _) in changed {

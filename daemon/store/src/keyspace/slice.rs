@@ -125,7 +125,7 @@ impl Slice<'_> {
                 // An unlocked key has had its last piece in an earlier slice, and others may have written it since.
                 _ if !self.may_change(key) => {}
                 Step::Change(Change::Edit(edit)) if !is_last => {
-                    // Watchers and waiting clients learn of the key only at its last piece.
+                    // Watchers learn of the key only at its last piece.
                     self.keys.editor.edit(&mut self.keys.rows, key, edit);
                     self.keys.rows.set(None, key, Some(&Bytes::new()));
                     mutate!(self.keys.rows.limits, PieceUnlocksEarly => self.keys.unlock(self.id, key));

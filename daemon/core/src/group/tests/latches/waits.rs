@@ -72,6 +72,17 @@ fn wait_outlasts_a_change_that_keeps_the_version() {
 }
 
 #[test]
+fn wait_for_a_missing_key_ends_when_the_journal_has_missed_changes() {
+    let mut leader = Leader::new();
+    let held = leader.send(&wait("a", None));
+    assert!(leader.waits(held));
+    let Machine::Data(store) = &mut leader.alone.group.replica.machine else { panic!("no store") };
+    store.rows_mut().journal = Some(Box::new(crate::store::Journal::with_gap()));
+    leader.edit(1, "b");
+    assert!(leader.is_woken(held, &[0]));
+}
+
+#[test]
 fn a_short_wait_never_times_out_on_arrival() {
     let mut leader = Leader::new();
     for _ in 0..4 {
