@@ -22,10 +22,9 @@ use crate::store::Obstacle;
 const TICK_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long after its arrival a count may wait for locks. Each retry would have to wait for newer locks too.
 const COUNT_WAIT_MAX: Duration = Duration::from_secs(2);
-/// The maximum number of waiting requests per group. This bounds the cost of checking them all after every batch of
-/// entries.
+/// The most requests of one [`Usage`] per group. This bounds the cost of checking them all after every batch of entries.
 const WAITERS_MAX: usize = 1024;
-/// The maximum total bytes of one group's waiting requests.
+/// The most bytes of those requests.
 const BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
@@ -37,10 +36,18 @@ pub(super) struct BlockedRead {
     obstacle: Option<Obstacle>,
 }
 
+/// The reads that wait for one kind of thing.
+#[derive(Debug, Default)]
+struct Usage {
+    reads: usize,
+    bytes: usize,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Blocked {
     reads: BTreeMap<Ticket, BlockedRead>,
-    bytes: usize,
+    /// Reads with an obstacle, and reads that wait for the budget, are limited separately so that neither crowds out the other.
+    usage: [Usage; 2],
     /// The applied index when the reads were last checked.
     checked: LogIndex,
     fetches: Fetches,
@@ -57,7 +64,11 @@ impl Blocked {
     }
 
     pub(super) fn remove(&mut self, ticket: Ticket) -> Option<BlockedRead> {
-        self.reads.remove(&ticket).inspect(|read| self.bytes -= read.target.bytes())
+        let read = self.reads.remove(&ticket)?;
+        let usage = &mut self.usage[usize::from(read.obstacle.is_none())];
+        usage.reads -= 1;
+        usage.bytes -= read.target.bytes();
+        Some(read)
     }
 
     /// Queues a blocked read, or refuses it if the queue is full.
@@ -69,23 +80,24 @@ impl Blocked {
         time: u64,
         obstacle: Option<Obstacle>,
     ) {
-        // One stuck lock holds up all counts, and a spent budget all ranges. They must leave room for the reads of other keys.
+        // One stuck lock holds up all counts. They must leave room for the reads of other keys.
         let (deadline, divisor) = match obstacle {
             Some(Obstacle::Lock(_)) => (reply_to.received + WAIT_MAX, 1),
             Some(Obstacle::Clock(_)) => (reply_to.received + TICK_WAIT_MAX, 1),
             Some(Obstacle::EarlierLock(..)) => (reply_to.received + COUNT_WAIT_MAX, 2),
             // Even a read whose round was slow gets a chance in the next period.
-            None => (self.fetches.period_end.max(reply_to.received + WAIT_MAX), 2),
+            None => (self.fetches.period_end.max(reply_to.received + WAIT_MAX), 1),
         };
-        let bytes = self.bytes + target.bytes();
-        let is_full = self.reads.len() >= WAITERS_MAX / divisor || bytes > BYTES_MAX / divisor;
+        let usage = &mut self.usage[usize::from(obstacle.is_none())];
+        let bytes = usage.bytes + target.bytes();
+        let is_full = usage.reads >= WAITERS_MAX / divisor || bytes > BYTES_MAX / divisor;
         let lacks_tick = matches!(obstacle, Some(Obstacle::Clock(time)) if !cx.clock.advance_clock_to(cx.now, cx.replica, time));
         if is_full || lacks_tick {
             cx.refuse(reply_to, id, Refusal::Overloaded);
         } else {
             let ticket = waiting.insert(deadline, Waiter { reply_to, id, awaited: Awaited::Obstacle });
             self.reads.insert(ticket, BlockedRead { target, time, obstacle });
-            self.bytes = bytes;
+            *usage = Usage { reads: usage.reads + 1, bytes };
         }
     }
 

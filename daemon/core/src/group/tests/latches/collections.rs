@@ -50,6 +50,14 @@ fn large_reads_are_spread_over_time_and_do_not_delay_small_ones() {
 }
 
 #[test]
+fn a_thousand_large_reads_may_wait_for_the_budget() {
+    let mut leader = with_large_list();
+    let large: Vec<u64> = (0..1000).map(|_| leader.submit(peek("a", 300))).collect();
+    leader.settle();
+    assert!(large.iter().all(|id| leader.refusal(*id).is_none()));
+}
+
+#[test]
 fn listings_with_values_are_refused_at_a_collection() {
     let mut leader = with_large_list();
     let slots = leader.store().slots();
