@@ -7,6 +7,7 @@ use haystack_wire::ids::SessionId;
 use haystack_wire::message::backup::BackupReply;
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::Decision;
+use haystack_wire::message::download::LONG_VALUE;
 use haystack_wire::message::large::LargeReply;
 
 use crate::calls::{decode_decision, take_response};
@@ -236,6 +237,10 @@ impl Answered<'_> {
         let has_moved = op.session.is_some_and(|(session, _)| session.group != op.group);
         if op.is_fencing && has_moved && op.void_attempts() {
             return Step::Renumber;
+        }
+        // A compare-and-swap has failed on a value that no reply can hold, and may now fetch that value.
+        if op.fenced_for == Some(LONG_VALUE) && op.void_attempts() {
+            return Step::LongValue;
         }
         Step::Fail(op.fenced_for.take().map_or(Error::NeverApplied, Error::Refused))
     }

@@ -189,7 +189,7 @@ pub(crate) struct Unit {
     pub(super) extensions: u16,
     /// How often a leader has refused it for a feature level that the leader had yet to learn.
     pub(super) level_refusals: u8,
-    /// The most units in this unit's optimistic transaction. It shrinks whenever a shared transaction fails.
+    /// The most units in this unit's optimistic transaction. It shrinks whenever a transaction of several units fails.
     pub(crate) batch_max: u16,
     /// A failure that wrong guesses may have caused. The unit's scripts then run without guesses.
     pub(super) guessed_failure: Option<Box<Failure>>,
