@@ -105,7 +105,10 @@ impl StatusCollector {
         let request = (link, id);
         match &mut self.round {
             Some(round) if round.requests.len() < CLIENTS_MAX => round.requests.push(request),
-            Some(_) => self.reply(cx, cluster, vec![request], &Reports::new()),
+            Some(round) => {
+                let reports = round.reports.clone();
+                self.reply(cx, cluster, vec![request], &reports);
+            }
             None => self.begin_round(cx, cluster, self.own_report(cx, cluster, coordinator), request),
         }
     }
