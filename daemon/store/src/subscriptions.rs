@@ -87,7 +87,7 @@ impl<T> ByPattern<T> {
     }
 
     /// Keeps the patterns for which `keep` is true.
-    pub fn retain(&mut self, mut keep: impl FnMut(Pattern, &mut T) -> bool) {
+    fn retain(&mut self, mut keep: impl FnMut(Pattern, &mut T) -> bool) {
         self.feeds.retain(|feed, value| keep(Pattern::Feed(*feed), value));
         self.keys.retain(|key, value| keep(Pattern::Key(key.clone()), value));
         self.prefixes.retain(|_, map| {

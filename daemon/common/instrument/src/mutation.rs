@@ -379,7 +379,7 @@ mutations! {
         PipelineReordered,
         /// Pipelines that share a transaction get each other's results.
         GroupedResultsMixed,
-        /// Pipelines run again although their shared transaction may have applied.
+        /// Pipelines run again although their grouped transaction may have applied.
         UncertainBatchRepeated,
         /// When an optimistic transaction commits only the first commands of a pipeline, the others are dropped.
         PipelineTailDropped,

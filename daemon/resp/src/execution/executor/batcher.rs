@@ -40,7 +40,7 @@ fn policy(backend: &Backend, kind: BatchKind) -> Policy {
     }
 }
 
-/// Each partition has at most two queues.
+/// Each partition has at most two queues, and reads have one more.
 impl BoundedKey for Queue {}
 
 #[derive(Debug, Default)]

@@ -18,7 +18,7 @@ use crate::execution::sequences::Sequences;
 use crate::execution::unit::{Route, Unit};
 use crate::execution::uses::report_uses;
 
-/// After a shared transaction has failed, its units run in batches that are this many times smaller.
+/// After a transaction of several units has failed, they run in batches that are this many times smaller.
 const BATCH_DIVISOR: usize = 4;
 /// If the transactions hold too much memory, those with more than this move to the bulk lane, where they wait for memory.
 const LIGHT_TXN_BYTES_MAX: usize = 16 << 10;
