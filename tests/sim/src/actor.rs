@@ -114,6 +114,8 @@ pub(crate) struct Actor {
     pub(crate) active: bool,
     /// If set, no operation times out before this time.
     pub(crate) deadline: Option<u64>,
+    /// The requests that a schedule has submitted, with their outcomes.
+    pub(crate) scripted: BTreeMap<OpId, Option<Result<Answer, Error>>>,
 }
 
 impl std::fmt::Debug for Actor {
@@ -149,6 +151,7 @@ impl Actor {
             tasks: Vec::new(),
             active: true,
             deadline: None,
+            scripted: BTreeMap::new(),
         }
     }
 
@@ -336,6 +339,10 @@ impl Actor {
     /// Checks and records the operations that have completed.
     pub(crate) fn end(&mut self, who: &str, now: u64, clock: Clock, record: &mut Record) -> Check {
         while let Some(completion) = self.core.poll_completion() {
+            if let Some(outcome @ None) = self.scripted.get_mut(&completion.op) {
+                *outcome = Some(completion.outcome);
+                continue;
+            }
             let completion = match &mut self.user {
                 Some(user) => user.handle_completion(who, &mut record.references, completion)?,
                 None => Some(completion),

@@ -3,12 +3,11 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_client::core::OpId;
 use haystack_client::core::data::{Answer, Commit, Form, Request};
-use haystack_client::core::{Client, OpId};
 use haystack_client::{Error, Ticket};
 use haystack_core::mutation::{Mutation, Mutations};
 use haystack_core::node::Node;
@@ -17,6 +16,7 @@ use haystack_wire::message::data::{Action, Condition, OpResult, Test, Transactio
 use haystack_wire::message::forward::{Forwarded, Receipt};
 
 use super::{finish, split};
+use crate::actor::Actor;
 use crate::check::{Check, Property, Violation, ensure};
 use crate::cluster::Cluster;
 use crate::lab;
@@ -53,12 +53,11 @@ struct Taken {
 
 struct Script {
     sim: Cluster,
-    outcomes: BTreeMap<(usize, OpId), Result<Answer, Error>>,
 }
 
 impl Script {
     fn start(seed: u64, scenario: Scenario, mutations: Mutations) -> Result<Self, Violation> {
-        let mut script = Self { sim: lab::start(seed, scenario, mutations)?, outcomes: BTreeMap::new() };
+        let mut script = Self { sim: lab::start(seed, scenario, mutations)? };
         script.set_executors(true);
         Ok(script)
     }
@@ -78,10 +77,10 @@ impl Script {
         (&mut self.sim.world.hosts[at].daemon_mut().expect("the daemon runs").node, now)
     }
 
-    fn client(&mut self, client: usize) -> (&mut Client, Instant) {
+    fn client(&mut self, client: usize) -> (&mut Actor, Instant) {
         let at = self.sim.world.clients().start + client;
         let now = self.wake(at);
-        (self.sim.world.hosts[at].client_mut().expect("the client runs"), now)
+        (self.sim.world.hosts[at].actor_mut().expect("the client runs"), now)
     }
 
     fn until<T>(&mut self, what: &str, poll: impl Fn(&mut Self) -> Option<T>) -> Result<T, Violation> {
@@ -101,21 +100,20 @@ impl Script {
     }
 
     fn submit(&mut self, client: usize, request: Request) -> OpId {
-        let (core, now) = self.client(client);
-        core.submit(now, request, now + Duration::from_nanos(TIMEOUT)).expect("the request is valid")
+        let (actor, now) = self.client(client);
+        let op = actor
+            .core
+            .submit(now, request, now + Duration::from_nanos(TIMEOUT))
+            .expect("the request is valid");
+        actor.scripted.insert(op, None);
+        op
     }
 
     fn outcome(&mut self, client: usize, op: OpId) -> Result<Result<Answer, Error>, Violation> {
-        self.until("a completion", |script| {
-            while let Some(done) = script.client(client).0.poll_completion() {
-                // The schedules do not predict the position of a receipt.
-                let outcome = match done.outcome {
-                    Ok(Answer::Forwarded(reply, _)) => Ok(Answer::Forwarded(reply, None)),
-                    other => other,
-                };
-                script.outcomes.insert((client, done.op), outcome);
-            }
-            script.outcomes.remove(&(client, op))
+        Ok(match self.until("a completion", |script| script.client(client).0.scripted.get(&op)?.clone())? {
+            // The schedules do not predict the position of a receipt.
+            Ok(Answer::Forwarded(reply, _)) => Ok(Answer::Forwarded(reply, None)),
+            other => other,
         })
     }
 
@@ -156,8 +154,8 @@ impl Script {
     }
 
     fn give_up(&mut self, taken: &Taken) -> Result<Ticket, Violation> {
-        let (core, now) = self.client(ORIGIN);
-        core.give_up(now, taken.op);
+        let (actor, now) = self.client(ORIGIN);
+        actor.core.give_up(now, taken.op);
         match self.outcome(ORIGIN, taken.op)? {
             Err(Error::Unknown(ticket)) => Ok(ticket),
             other => Err(Violation::new(Property::Integrity, format!("a held command ended with {other:?}"))),
@@ -256,7 +254,7 @@ pub(crate) fn an_executor_beside_a_deposed_leader(seed: u64, mutations: Mutation
     let mut script = Script::start(seed, scenario(), mutations)?;
     let taken = script.forward(HIGH)?;
     if mutations.contains(Mutation::PayloadResent) {
-        script.client(ORIGIN).0.mutate_to_resend_payloads();
+        script.client(ORIGIN).0.core.mutate_to_resend_payloads();
     }
     lab::set_paused(&mut script.sim, taken.host, true);
     script.sim.pass(3 * SECONDS)?;

@@ -1,5 +1,6 @@
 //! The timing of forwarded commands, and their outcomes through splits and restarts.
 
+use haystack_client::core::Client;
 use haystack_wire::ids::GroupId;
 
 use super::*;
@@ -14,12 +15,12 @@ fn slow_command_is_not_fenced_and_does_not_disturb_the_client_or_lose_its_sessio
     let mut script = start(Scenario { session_ttl: Duration::from_secs(2), ..scenario() })?;
     let taken = script.forward(HIGH)?;
     let observe = |core: &Client| (core.answer_time().bound(), core.stats().retries, core.leader(GroupId(1)));
-    let before = observe(script.client(ORIGIN).0);
+    let before = observe(&script.client(ORIGIN).0.core);
     script.sim.pass(9 * SECONDS)?;
     assert_eq!(script.poll_forwarded(), None);
     script.answer(&taken, Some(REPLY));
     script.expect(taken.op, &Answer::Forwarded(REPLY, None))?;
-    assert_eq!(observe(script.client(ORIGIN).0), before);
+    assert_eq!(observe(&script.client(ORIGIN).0.core), before);
     Ok(())
 }
 
