@@ -22,6 +22,11 @@ pub(crate) fn encode(value: Value, length: usize) -> Bytes {
     Bytes::from(bytes)
 }
 
+/// The text with which a value starts.
+fn name(value: Value, length: usize) -> String {
+    format!("v{value}/{length}")
+}
+
 /// Returns the number that `bytes` encode, or `None` if they are corrupted or truncated.
 pub(crate) fn decode(bytes: &[u8]) -> Option<Value> {
     let colon = bytes.iter().take(32).position(|byte| *byte == b':')?;
