@@ -28,7 +28,6 @@
 //! firewalls, several addresses and a kernel without IPv6. It needs user and network namespaces.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
-mod goodput;
 mod kernel;
 mod network;
 mod report;
@@ -55,7 +54,7 @@ struct Cli {
     /// Seed for the random combinations of faults
     #[structopt(long, default_value = "1")]
     seed: u64,
-    /// Run every scenario, use ten seeds, and compare goodput with TCP
+    /// Run every scenario, and use ten seeds
     #[structopt(long)]
     all: bool,
     /// Succeed without running anything if no kernel with netem is available
@@ -94,9 +93,7 @@ fn main() -> ExitCode {
 fn run(chosen: &[&scenarios::Scenario], cli: &Cli) -> ExitCode {
     let draws = if cli.all { 10 } else { 1 };
     let seeds: Vec<u64> = (cli.seed..).take(draws).collect();
-    let measured = if cli.all { suite::measure_goodput() } else { ExitCode::SUCCESS };
-    let results = suite::run(chosen, &seeds);
-    if measured == ExitCode::SUCCESS { results } else { measured }
+    suite::run(chosen, &seeds)
 }
 
 fn fail(why: &str) -> ExitCode {

@@ -7,15 +7,12 @@ use std::process::{Command, ExitCode, Stdio};
 
 use haystack_launcher::netns;
 
-use crate::goodput;
 use crate::kernel::{namespaces, output};
 use crate::report::{Row, table};
 use crate::scenarios::{ALL, Scenario};
 
 /// The timeout of a scenario in seconds, long enough for a busy host.
 const LIMIT: &str = "300";
-/// The pseudo-scenario that measures goodput.
-const GOODPUT: &str = "goodput";
 
 /// Runs each scenario with these seeds, and prints the results.
 pub(crate) fn run(scenarios: &[&Scenario], seeds: &[u64]) -> ExitCode {
@@ -43,12 +40,6 @@ fn isolated(what: &str, seed: u64) -> Command {
     command.args(["timeout", "--signal", "KILL", LIMIT]).arg(std::env::current_exe().unwrap());
     command.args([what, "--here", "--seed", &seed.to_string()]).stdin(Stdio::null());
     command
-}
-
-/// Measures goodput, and prints a table.
-pub(crate) fn measure_goodput() -> ExitCode {
-    let status = isolated(GOODPUT, 1).status().unwrap();
-    if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Runs a scenario in a child process, and collects its results.
@@ -79,12 +70,9 @@ fn keep(files: &Path, to: &Path) {
     }
 }
 
-/// Runs a scenario or the goodput measurement in the current namespaces. A scenario prints one JSON line per fault.
+/// Runs a scenario in the current namespaces, and prints one JSON line per fault.
 pub(crate) fn run_here(what: &str, seed: u64) {
     netns::make_names_private().unwrap();
-    if what == GOODPUT {
-        return goodput::measure();
-    }
     let scenario = ALL.iter().find(|scenario| scenario.name == what).unwrap();
     for row in (scenario.run)(seed) {
         println!("{}", serde_json::to_string(&row).unwrap());

@@ -34,7 +34,6 @@ mod report;
 mod runner;
 mod samples;
 mod scale_out;
-mod stream;
 mod system;
 mod udp;
 mod variants;
@@ -93,8 +92,6 @@ enum Command {
     ScaleOut(scale_out::Options),
     /// Run operations deterministically in memory, without the kernel, for profiling
     Path(path::Options),
-    /// Measure goodput between two hosts in Mbit/s: start the receiver, then the sender with --to
-    Stream(stream::Options),
 }
 
 #[derive(StructOpt)]
@@ -158,7 +155,7 @@ fn main() -> ExitCode {
 
 fn run(command: Command) -> Fallible<()> {
     // These start no servers, so a signal may end them at once.
-    if !matches!(command, Command::Load(_) | Command::Path(_) | Command::Stream(_)) {
+    if !matches!(command, Command::Load(_) | Command::Path(_)) {
         interrupt::catch()?;
     }
     match command {
@@ -173,7 +170,6 @@ fn run(command: Command) -> Fallible<()> {
         Command::Memory(options) => memory::run(&options),
         Command::ScaleOut(options) => scale_out::run(&options),
         Command::Path(options) => Ok(path::run(&options)?),
-        Command::Stream(options) => Ok(stream::run(&options)?),
     }
 }
 
