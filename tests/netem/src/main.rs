@@ -79,8 +79,10 @@ fn main() -> ExitCode {
         Ok(chosen) => chosen,
         Err(why) => return fail(&why),
     };
+    let draws = if cli.all { 10 } else { 1 };
+    let seeds: Vec<u64> = (cli.seed..).take(draws).collect();
     match kernel::find() {
-        Ok(kernel::Kernel::Native) => run(&chosen, &cli),
+        Ok(kernel::Kernel::Native) => suite::run(&chosen, &seeds),
         Ok(kernel::Kernel::Guest) => fail(&kernel::run_in_guest()),
         Err(why) if cli.allow_missing => {
             println!("skipped: {why}");
@@ -88,12 +90,6 @@ fn main() -> ExitCode {
         }
         Err(why) => fail(&why),
     }
-}
-
-fn run(chosen: &[&scenarios::Scenario], cli: &Cli) -> ExitCode {
-    let draws = if cli.all { 10 } else { 1 };
-    let seeds: Vec<u64> = (cli.seed..).take(draws).collect();
-    suite::run(chosen, &seeds)
 }
 
 fn fail(why: &str) -> ExitCode {

@@ -34,20 +34,14 @@ pub(crate) fn run(scenarios: &[&Scenario], seeds: &[u64]) -> ExitCode {
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Builds a command that runs one scenario in new namespaces.
-fn isolated(what: &str, seed: u64) -> Command {
-    let mut command = namespaces();
-    command.args(["timeout", "--signal", "KILL", LIMIT]).arg(std::env::current_exe().unwrap());
-    command.args([what, "--here", "--seed", &seed.to_string()]).stdin(Stdio::null());
-    command
-}
-
-/// Runs a scenario in a child process, and collects its results.
+/// Runs a scenario in a child process in new namespaces, and collects its results.
 fn run_isolated(scenario: &Scenario, seed: u64) -> Vec<Row> {
     let files = std::env::temp_dir().join(format!("haystack-netem-{}", scenario.name));
     fs::create_dir_all(&files).unwrap();
-    let mut process =
-        isolated(scenario.name, seed).env("TMPDIR", &files).stdout(Stdio::piped()).spawn().unwrap();
+    let mut command = namespaces();
+    command.args(["timeout", "--signal", "KILL", LIMIT]).arg(std::env::current_exe().unwrap());
+    command.args([scenario.name, "--here", "--seed", &seed.to_string()]).stdin(Stdio::null());
+    let mut process = command.env("TMPDIR", &files).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(process.stdout.take().unwrap()).lines();
     let mut rows: Vec<Row> = lines.map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect();
     let status = process.wait().unwrap();

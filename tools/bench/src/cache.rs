@@ -1,5 +1,6 @@
 //! Measures a cache that overflows: its misses beside Valkey's or Redis's, and the cost of its evictions.
 
+pub(crate) mod disk;
 mod misses;
 mod writes;
 
@@ -8,7 +9,7 @@ use structopt::StructOpt;
 use crate::report::machine;
 use crate::samples::Samples;
 use crate::system::{Daemons, Setup};
-use crate::variants::{Variant, Variants, select};
+use crate::variants::{Common, Variant, Variants, select};
 use crate::{Fallible, runner};
 
 type Part = fn(&Options, Variant, &mut Samples) -> Fallible<()>;
@@ -19,6 +20,8 @@ const PARTS: [(&str, Part); 2] = [("misses", misses::measure), ("writes", writes
 pub(crate) struct Options {
     #[structopt(flatten)]
     variants: Variants,
+    #[structopt(flatten)]
+    common: Common,
     /// Parts to measure [default: both]
     #[structopt(long, use_delimiter = true, possible_values = &PARTS.map(|(name, _)| name))]
     parts: Vec<String>,
@@ -28,9 +31,6 @@ pub(crate) struct Options {
     /// The same for values of up to 1 MB
     #[structopt(long, default_value = "64")]
     mixed_limit: u32,
-    /// First of four TCP ports on 127.0.0.1
-    #[structopt(long, default_value = "7480")]
-    port: u16,
 }
 
 impl Options {
@@ -39,7 +39,7 @@ impl Options {
         let caches = Vec::from_iter(caches.iter().map(u8::to_string));
         let setup = Setup {
             settings: format!("caches = {caches:?}\n"),
-            ..Setup::new(&self.variants.dir, self.port + 1)
+            ..Setup::new(&self.common.dir, self.common.port + 1)
         };
         let daemons = Daemons::start(variant, setup.with_memory_limit(limit_mib))?;
         for database in &caches {
@@ -56,7 +56,7 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
     for part in select(&PARTS, &options.parts) {
         for variant in options.variants.all() {
             let mut table = Samples::new(variant);
-            runner::repeat(options.variants.runs, |_| part(options, variant, &mut table))?;
+            runner::repeat(options.common.runs, |_| part(options, variant, &mut table))?;
             print!("\n{table}");
         }
     }

@@ -57,6 +57,21 @@ pub(crate) fn send_all(
     }
 }
 
+/// Like [`send_all`], for one server. It expands each template once, and sends `depth` of them in a pipeline.
+pub(crate) fn send_templates(
+    server: SocketAddr,
+    count: usize,
+    depth: usize,
+    templates: impl IntoIterator<Item = impl AsRef<str>>,
+) -> Fallible<()> {
+    let mut encoder = Encoder::new();
+    let mut templates = templates.into_iter().peekable();
+    let pipelines = std::iter::from_fn(|| {
+        templates.peek().is_some().then(|| encoder.pipeline(templates.by_ref().take(depth)))
+    });
+    send_all(&[server], count, pipelines)
+}
+
 /// The RESP2 replies to one pipeline.
 #[derive(Default)]
 pub(crate) struct Replies {

@@ -93,13 +93,13 @@ impl Load<'_> {
             for client in 0..if key.contains("<client>") { self.clients() } else { 1 } {
                 encoder.client = client;
                 if !cmd("EXISTS").arg(encoder.expand(key, 0, 0)?).query::<bool>(connection)? {
-                    client::send_all(&server, 1, [encoder.pipeline(commands, 1)])?;
+                    client::send_all(&server, 1, [encoder.pipeline([commands])])?;
                 }
             }
         }
         if let Some((_, refill)) = self.workload.backlog.as_ref().filter(|(_, refill)| !refill.is_empty()) {
             while self.backlog()? < Some(backlog) {
-                client::send_all(&server, 1, [encoder.pipeline(refill, 1)])?;
+                client::send_all(&server, 1, [encoder.pipeline([refill])])?;
             }
         }
         Ok(())
@@ -160,12 +160,8 @@ impl Load<'_> {
                     continue;
                 }
                 let Some(client) = clients.get_mut(index) else {
-                    self.send(
-                        &mut connections,
-                        &mut encoder,
-                        index,
-                        self.workload.worker.unwrap_or_default(),
-                    )?;
+                    let take_job = self.workload.worker.unwrap_or_default();
+                    self.send(&mut connections, &mut encoder, index, take_job)?;
                     continue;
                 };
                 if client.is_finished || client.awaits_worker && !client.has_failed {
@@ -230,7 +226,7 @@ impl Load<'_> {
         step: &str,
     ) -> Fallible<()> {
         encoder.client = index;
-        let mut pipeline = encoder.pipeline(step, self.workload.depth)?;
+        let mut pipeline = encoder.pipeline(std::iter::repeat_n(step, self.workload.depth))?;
         if self.awaits_replica && !self.workload.is_read {
             pipeline.push(&[b"WAIT", b"1", b"0"]);
         }

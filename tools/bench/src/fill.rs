@@ -7,9 +7,9 @@ use std::time::Duration;
 use structopt::StructOpt;
 
 use crate::Fallible;
-use crate::client::{self, Encoder};
+use crate::client;
 use crate::keys::{VALUE, record_key};
-use crate::process::{now, wait_for};
+use crate::process::{now, repeat};
 
 /// About the bytes that the memory limit counts for a key and its time to live, without the value.
 const RECORD_BYTES: u64 = 136;
@@ -18,9 +18,8 @@ const CONNECTIONS: usize = 8;
 const PIPELINE_BYTES: u64 = 200_000;
 /// The number of pipelines in a round. An error repeats its whole round.
 const ROUND: u64 = 128;
-/// The pause before a round is repeated, and the time for which it may fail.
+/// The pause before a round is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-const TIMEOUT: Duration = Duration::from_secs(120);
 /// How often a long fill prints its progress.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(15);
 
@@ -71,18 +70,13 @@ impl Records {
     /// Writes all records through a Redis port. It repeats writes that fail, as they may during a split.
     pub(crate) fn store(self, server: SocketAddr) -> Fallible<()> {
         let depth = Self::of_size(PIPELINE_BYTES, self.value).keys.max(1);
-        let mut encoder = Encoder::new();
         let start = now();
         let mut reported = start;
         for first in (0..self.keys).step_by((ROUND * depth) as usize) {
             let end = self.keys.min(first + ROUND * depth);
-            wait_for(&format!("{server} to accept the records"), TIMEOUT, RETRY_PAUSE, || {
-                let pipelines = (first..end).step_by(depth as usize).map(|from| {
-                    let sets = (from..end.min(from + depth))
-                        .map(|number| expiring_set(&record_key(number), self.value));
-                    encoder.pipeline(&Vec::from_iter(sets).join("; "), 1)
-                });
-                let sent = client::send_all(&[server], CONNECTIONS, pipelines);
+            repeat(&format!("{server} to accept the records"), RETRY_PAUSE, || {
+                let sets = (first..end).map(|number| expiring_set(&record_key(number), self.value));
+                let sent = client::send_templates(server, CONNECTIONS, depth as usize, sets);
                 Ok(sent.inspect_err(|error| eprintln!("filling {server}: {error}")).is_ok())
             })?;
             if end == self.keys || reported.elapsed() > PROGRESS_PERIOD {

@@ -2,17 +2,17 @@
 
 mod delay;
 
-use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use haystack_launcher::{netns, process};
 use tun_tap::{Iface, Mode};
 
 use crate::Fallible;
+use crate::process::run;
 pub(crate) use delay::Delays;
 
 /// The number of hosts. A system's server number `n` runs on host `n % HOSTS`.
@@ -51,14 +51,11 @@ impl Hosts {
     pub(crate) fn create_zones(delays: Delays, sync: Duration) -> Fallible<()> {
         Self::isolate()?;
         let define = format!("-DSYNC_NS={}", sync.as_nanos());
-        execute(
-            "cc",
-            &["-shared", "-fPIC", &define, "-o", SLOW_SYNC, "-xc", "-"],
-            include_str!("hosts/slow_sync.c"),
-        )?;
+        let source = include_str!("hosts/slow_sync.c");
+        run(&["cc", "-shared", "-fPIC", &define, "-o", SLOW_SYNC, "-xc", "-"], source, "install gcc")?;
         let mut devices = Vec::new();
         for zone in 0..HOSTS {
-            execute("ip", &["netns", "add", &host(zone)], "")?;
+            run(&["ip", "netns", "add", &host(zone)], "", "install iproute2")?;
             Self::Zones.enter(zone)?;
             let device = Iface::without_packet_info("zone", Mode::Tun)
                 .and_then(|device| device.set_non_blocking().map(|()| device));
@@ -69,7 +66,7 @@ impl Hosts {
             let lines = format!(
                 "link set lo up\naddress add {ip}/24 dev zone\nlink set zone mtu {mtu} txqueuelen {queue} up\n"
             );
-            execute("ip", &["-batch", "-"], &lines)?;
+            run(&["ip", "-batch", "-"], &lines, "install iproute2")?;
         }
         std::thread::spawn(move || {
             let Err(error) = delay::carry(&devices, &delays);
@@ -126,16 +123,4 @@ fn host(server: u16) -> String {
 /// Whether this program has been re-executed in its own namespaces.
 pub(crate) fn is_unshared() -> bool {
     std::env::var_os(INSIDE).is_some()
-}
-
-fn execute(program: &str, args: &[&str], input: &str) -> Fallible<()> {
-    let status = Command::new(program).args(args).stdin(Stdio::piped()).spawn().and_then(|mut child| {
-        let written = child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(input.as_bytes()));
-        child.wait().and_then(|status| written.map(|()| status))
-    });
-    match status {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("cannot create the hosts: {program}: {status}").into()),
-        Err(error) => Err(format!("{program}: {error}; install gcc and iproute2").into()),
-    }
 }

@@ -3,7 +3,7 @@
 mod source;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::io::{self, ErrorKind, IsTerminal};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Range;
 use std::time::{Duration, Instant as Wall};
@@ -17,11 +17,12 @@ use haystack_wire::rng::Rng;
 use haystack_wire::slot::slot_of;
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
+use structopt::StructOpt;
 
-use crate::keys::{Choice, VALUE};
-use crate::report::{Measured, Stopwatch};
+use crate::keys::Choice;
+use crate::report::Measured;
 use crate::runner::Turn;
-use crate::{Fallible, interrupt, udp};
+use crate::{Fallible, interrupt, process};
 use source::Source;
 pub(crate) use source::numbered;
 
@@ -44,50 +45,48 @@ const WARM_UP: Duration = Duration::from_millis(100);
 /// How often the progress line is updated.
 const LIVE: Duration = Duration::from_millis(500);
 
-/// The parameters of a load.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug, StructOpt)]
 pub(crate) struct Load {
-    /// The label in the report.
-    pub(crate) name: String,
+    /// Number of connections, each with its own socket
+    #[structopt(long, default_value = "1")]
     pub(crate) connections: usize,
-    /// Operations in flight per connection.
+    /// Operations in flight per connection
+    #[structopt(long, default_value = "1")]
     pub(crate) outstanding: usize,
-    /// Bytes of each value.
+    /// Value size in bytes
+    #[structopt(long, default_value = "100")]
     pub(crate) value: usize,
-    /// The number of distinct keys.
+    /// Number of distinct keys, up to 100,000,000
+    #[structopt(long, default_value = "10000")]
     pub(crate) keys: u64,
+    #[structopt(skip = Choice::Sequential)]
     pub(crate) choice: Choice,
-    /// The load ends after this many operations, or after `duration`.
-    pub(crate) operations: u64,
+    #[structopt(skip = Mix::Plain(0, 1, 0))]
     pub(crate) mix: Mix,
-    pub(crate) duration: Duration,
-    /// Unmeasured time before `duration` starts.
-    pub(crate) warm_up: Duration,
-    /// How to reach the cluster.
-    pub(crate) client: Config,
 }
 
 impl Load {
-    /// PUTs to random keys, without a warm-up or an end.
-    pub(crate) fn puts(
-        name: &str,
-        client: Config,
-        (connections, outstanding): (usize, usize),
-        keys: u64,
-    ) -> Self {
-        Self {
-            name: name.to_owned(),
-            connections,
-            outstanding,
-            value: VALUE,
-            keys,
-            choice: Choice::Uniform,
-            operations: u64::MAX,
-            mix: Mix::Plain(0, 1, 0),
-            duration: Duration::MAX,
-            warm_up: Duration::ZERO,
-            client,
-        }
+    /// Runs the load for `duration`, but at most until that many `operations` have succeeded or a signal arrives.
+    pub(crate) fn run(self, client: &Config, duration: Duration, operations: u64) -> Fallible<Measured> {
+        let mut fleet = Fleet::new(self, client)?;
+        fleet.connect()?;
+        let mut source = fleet.begin(self)?;
+        fleet.measure(&mut source, duration, operations)
+    }
+
+    /// Prepares a load that is measured in time slices alternating with other loads. Its connections stay open between
+    /// slices, because reconnecting would leave the sessions of every earlier slice in the cluster.
+    pub(crate) fn in_turns(self, client: &Config) -> Fallible<Turn<'static>> {
+        let mut fleet = Fleet::new(self, client)?;
+        fleet.connect()?;
+        fleet.settle()?;
+        Ok(Box::new(move |duration| {
+            let mut source = fleet.begin(self)?;
+            let warm_up = fleet.measure(&mut source, WARM_UP, u64::MAX)?;
+            let mut measured = fleet.measure(&mut source, duration, u64::MAX)?;
+            measured.failed += warm_up.failed + fleet.settle()?;
+            Ok(measured)
+        }))
     }
 }
 
@@ -140,7 +139,14 @@ impl Mail {
 
 impl Member {
     fn read(&self, buf: &mut [u8]) -> Fallible<Option<(usize, SocketAddr)>> {
-        udp::if_any(self.socket.recv_from(buf)).map_err(|error| format!("receiving: {error}").into())
+        match self.socket.recv_from(buf) {
+            Ok(received) => Ok(Some(received)),
+            // There is nothing to read, or the peer is not running.
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::ConnectionRefused) => {
+                Ok(None)
+            }
+            Err(error) => Err(format!("receiving: {error}").into()),
+        }
     }
 
     /// Reads all pending datagrams, and returns the time afterwards.
@@ -155,7 +161,7 @@ impl Member {
     /// Records completed operations. If `source` is given, submits a new operation for each completed one.
     fn go_on(
         &mut self,
-        mut source: Option<&mut Source<'_>>,
+        mut source: Option<&mut Source>,
         measured: &mut Measured,
         now: Instant,
     ) -> Fallible<()> {
@@ -182,7 +188,7 @@ impl Member {
         first.or_else(|| self.sent.remove(self.sent.iter().position(is_it)?))
     }
 
-    fn submit(&mut self, source: &mut Source<'_>, slot: usize, now: Instant) -> Fallible<()> {
+    fn submit(&mut self, source: &mut Source, slot: usize, now: Instant) -> Fallible<()> {
         let deadline = now + TIMEOUT;
         source.counter += 1;
         let request: data::Request = match source.load.mix {
@@ -197,27 +203,15 @@ impl Member {
     }
 }
 
-/// Runs the load to its end, or until a signal arrives.
-///
-/// # Errors
-/// If the system refuses sockets, or the cluster cannot be reached.
-pub(crate) fn run(load: &Load) -> Fallible<Measured> {
-    let mut fleet = Fleet::new(load)?;
-    fleet.connect()?;
-    fleet.measure(load)
-}
-
-/// Prepares a load that is measured in time slices alternating with other loads. Its connections stay open between
-/// slices, because reconnecting would leave the sessions of every earlier slice in the cluster.
-pub(crate) fn in_turns(load: Load) -> Fallible<Turn<'static>> {
-    let mut fleet = Fleet::new(&load)?;
-    fleet.connect()?;
-    fleet.settle()?;
-    Ok(Box::new(move |duration| {
-        let mut measured = fleet.measure(&Load { duration, warm_up: WARM_UP, ..load.clone() })?;
-        measured.failed += fleet.settle()?;
-        Ok(measured)
-    }))
+/// Binds a socket with the client library's options and buffer sizes.
+fn bind(addr: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = socket2::Socket::new(socket2::Domain::for_address(addr), socket2::Type::DGRAM, None)?;
+    socket.set_recv_buffer_size(4 << 20)?;
+    socket.set_send_buffer_size(4 << 20)?;
+    haystack_socket::keep_whole(&socket, addr)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&addr.into())?;
+    Ok(UdpSocket::from_std(socket.into()))
 }
 
 fn since(origin: Wall) -> Instant {
@@ -241,8 +235,8 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn new(load: &Load) -> Fallible<Self> {
-        let origin = crate::process::now();
+    fn new(load: Load, config: &Config) -> Fallible<Self> {
+        let origin = process::now();
         let now = since(origin);
         let poll = Poll::new().map_err(|error| format!("opening an event queue: {error}"))?;
         let mut seed = [0; 32];
@@ -252,15 +246,15 @@ impl Fleet {
         let number = rng.below(1 << 39);
         let mut members = Vec::with_capacity(load.connections);
         for token in 0..load.connections {
-            let any: SocketAddr = match load.client.addresses.first() {
+            let any: SocketAddr = match config.addresses.first() {
                 Some(SocketAddr::V6(_)) => (Ipv6Addr::UNSPECIFIED, 0).into(),
                 _ => (Ipv4Addr::UNSPECIFIED, 0).into(),
             };
-            let mut socket = udp::bind(any).map_err(|error| format!("opening a socket: {error}"))?;
+            let mut socket = bind(any).map_err(|error| format!("opening a socket: {error}"))?;
             poll.registry()
                 .register(&mut socket, Token(token), Interest::READABLE)
                 .map_err(|error| format!("watching a socket: {error}"))?;
-            let client = Client::new(load.client.clone(), now, rng.fork())?;
+            let client = Client::new(config.clone(), now, rng.fork())?;
             // The CAS keys have the same length as all others.
             let first = number + (token * load.outstanding) as u64;
             let own = |slot: usize| Bytes::from(format!("bench-{:010x}", first + slot as u64));
@@ -337,7 +331,7 @@ impl Fleet {
     /// Waits until nothing is in flight, so that the cluster is idle while another system is measured. Returns how many of
     /// the remaining operations failed.
     fn settle(&mut self) -> Fallible<u64> {
-        let mut rest = Measured::new("");
+        let mut rest = Measured::new();
         let mut busy_at = since(self.origin);
         while since(self.origin).saturating_since(busy_at) < LAST_ACKS && !interrupt::is_requested() {
             self.turn(|member, at| member.go_on(None, &mut rest, at))?;
@@ -348,34 +342,32 @@ impl Fleet {
         Ok(rest.failed)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
-    fn measure(&mut self, load: &Load) -> Fallible<Measured> {
-        let mut measured = Measured::new(&load.name);
-        let live = io::stderr().is_terminal();
-        let mut watch = Stopwatch::start(load.warm_up);
-        let mut shown = Wall::now();
+    /// Fills every pipeline, and returns the source of the further operations.
+    fn begin(&mut self, load: Load) -> Fallible<Source> {
         let mut source = Source::new(load, self.rng.fork());
         for member in 0..self.members.len() {
             (0..load.outstanding)
                 .try_for_each(|slot| self.members[member].submit(&mut source, slot, since(self.origin)))?;
             self.collect(member, since(self.origin));
         }
-        while watch.read(&mut measured) < load.duration
-            && measured.done < load.operations
-            && !interrupt::is_requested()
-        {
-            self.turn(|member, at| member.go_on(Some(&mut source), &mut measured, at))?;
-            if live && shown.elapsed() >= LIVE {
-                shown = Wall::now();
-                measured.took = watch.read(&mut measured);
-                eprint!("\r{}", measured.line());
-                // A closed terminal must not end the run.
-                let _ = io::stderr().flush();
+        Ok(source)
+    }
+
+    /// Keeps the pipelines full until either limit is reached. The operations in flight then stay in flight.
+    fn measure(&mut self, source: &mut Source, duration: Duration, operations: u64) -> Fallible<Measured> {
+        let mut measured = Measured::new();
+        let live = io::stderr().is_terminal();
+        let mut shown = Duration::ZERO;
+        let begin = process::now();
+        while measured.took < duration && measured.done < operations && !interrupt::is_requested() {
+            self.turn(|member, at| member.go_on(Some(source), &mut measured, at))?;
+            measured.took = begin.elapsed();
+            if live && measured.took >= shown + LIVE {
+                shown = measured.took;
+                eprint!("\r{measured}");
             }
         }
-        let shown = !measured.took.is_zero();
-        measured.took = watch.read(&mut measured);
-        if shown {
+        if !shown.is_zero() {
             eprintln!();
         }
         Ok(measured)

@@ -14,9 +14,9 @@
 //! on a system. `runner.rs` repeats measurements, and `samples.rs` prints their medians and ratios. `load.rs` is the closed
 //! loop of the native client.
 
+mod background;
 mod backlog;
 mod cache;
-mod cache_disk;
 mod chart;
 mod client;
 mod closed_loop;
@@ -35,7 +35,6 @@ mod runner;
 mod samples;
 mod scale_out;
 mod system;
-mod udp;
 mod variants;
 mod workloads;
 mod zones;
@@ -53,6 +52,7 @@ use structopt::StructOpt;
 
 use fill::Fill;
 use keys::Choice;
+use load::{Load, Mix};
 
 /// Any error, since all of them are only printed.
 type Fallible<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -76,7 +76,7 @@ enum Command {
     },
     /// Compare the Redis port with Redis, on strings, collections and job queues; Redis and redis-benchmark must be installed
     Redis(redis_port::Options),
-    /// Compare the Redis port with Valkey or Redis in three zones, with a set round trip and sync time; needs root
+    /// Compare the Redis port with Valkey or Redis in three zones, with delayed packets and syncs; needs root
     Zones(zones::Options),
     /// Measure BullMQ's drain and large values, and their cost to other clients; needs Valkey or Redis
     Backlog(backlog::Options),
@@ -85,7 +85,7 @@ enum Command {
     /// Compare a full cache's misses with those of Valkey or Redis, and its write rate with that of a store that is not full
     Cache(cache::Options),
     /// Pass data through a cache on small disks, beside a queue; needs root and mkfs.ext4
-    CacheDisk(cache_disk::Options),
+    CacheDisk(cache::disk::Options),
     /// Compare resident memory with Valkey or Redis, which must be installed
     Memory(memory::Options),
     /// Measure throughput by cluster size, with an equal CPU quota per daemon; needs the right to create cgroups
@@ -105,18 +105,8 @@ struct LoadOptions {
     /// File with a client key or the cluster key
     #[structopt(long)]
     key_file: Option<PathBuf>,
-    /// Number of connections, each with its own socket
-    #[structopt(long, default_value = "1")]
-    connections: usize,
-    /// Operations in flight per connection
-    #[structopt(long, default_value = "1")]
-    outstanding: usize,
-    /// Value size in bytes
-    #[structopt(long, default_value = "100")]
-    value: usize,
-    /// Number of distinct keys, up to 100,000,000
-    #[structopt(long, default_value = "10000")]
-    keys: u64,
+    #[structopt(flatten)]
+    load: Load,
     /// Choose keys at random instead of sequentially
     #[structopt(long)]
     random: bool,
@@ -166,7 +156,7 @@ fn run(command: Command) -> Fallible<()> {
         Command::Zones(options) => zones::run(&options),
         Command::Backlog(options) => backlog::run(&options),
         Command::Cache(options) => cache::run(&options),
-        Command::CacheDisk(options) => cache_disk::run(&options),
+        Command::CacheDisk(options) => cache::disk::run(&options),
         Command::Memory(options) => memory::run(&options),
         Command::ScaleOut(options) => scale_out::run(&options),
         Command::Path(options) => Ok(path::run(&options)?),
@@ -186,28 +176,24 @@ fn load(options: &LoadOptions) -> Fallible<()> {
         client.keys =
             KeyRing::from_file_text(&text).map_err(|error| format!("{}: {error}", file.display()))?;
     }
-    if options.get + options.put + options.cas == 0 || options.connections == 0 || options.outstanding == 0 {
+    let Load { connections, outstanding, keys, .. } = options.load;
+    if options.get + options.put + options.cas == 0 || connections == 0 || outstanding == 0 {
         return Err("--connections, --outstanding and one of --get, --put, --cas must be above 0".into());
     }
     let (mix, what) = match *options {
-        LoadOptions { increments: true, .. } => (load::Mix::Increments, "increments".to_owned()),
-        LoadOptions { transactions: true, .. } => (load::Mix::Pairs, "transactions".to_owned()),
+        LoadOptions { increments: true, .. } => (Mix::Increments, "increments".to_owned()),
+        LoadOptions { transactions: true, .. } => (Mix::Pairs, "transactions".to_owned()),
         LoadOptions { get, put, cas, .. } => {
-            (load::Mix::Plain(get, put, cas), format!("get:put:cas {get}:{put}:{cas}"))
+            (Mix::Plain(get, put, cas), format!("get:put:cas {get}:{put}:{cas}"))
         }
     };
-    let name = format!("{} x {} {what}", options.connections, options.outstanding);
-    let measured = load::run(&load::Load {
-        value: options.value,
-        choice: match *options {
-            LoadOptions { zipfian: true, keys, .. } => Choice::zipfian(keys),
-            LoadOptions { random: true, .. } => Choice::Uniform,
-            _ => Choice::Sequential,
-        },
-        mix,
-        duration: Duration::from_secs_f64(options.duration),
-        ..load::Load::puts(&name, client, (options.connections, options.outstanding), options.keys)
-    })?;
-    println!("{}", measured.line());
+    let name = format!("{connections} x {outstanding} {what}");
+    let choice = match *options {
+        LoadOptions { zipfian: true, .. } => Choice::zipfian(keys),
+        LoadOptions { random: true, .. } => Choice::Uniform,
+        _ => Choice::Sequential,
+    };
+    let load = Load { choice, mix, ..options.load };
+    println!("{name:<28} {}", load.run(&client, Duration::from_secs_f64(options.duration), u64::MAX)?);
     Ok(())
 }

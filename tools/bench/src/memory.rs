@@ -8,18 +8,18 @@ use std::time::Duration;
 use haystack_wire::rng::Rng;
 use structopt::StructOpt;
 
-use crate::client::{self, Pipeline};
-use crate::keys::{Choice, randomize};
-use crate::load::{self, Load, Mix, numbered};
+use crate::keys::Choice;
+use crate::load::{Load, Mix, numbered};
 use crate::report::machine;
 use crate::samples::{Ratios, Samples, Unit};
 use crate::system::{Daemons, MEMORY, Setup, System as _, Valkey};
-use crate::variants::Variants;
-use crate::{Fallible, interrupt, process, runner};
+use crate::variants::{Common, Variants};
+use crate::{Fallible, client, interrupt, process, runner};
 
-/// The number of connections, and of writes in flight on each.
-const CLIENTS: (usize, usize) = (4, 64);
-const IN_FLIGHT: usize = CLIENTS.0 * CLIENTS.1;
+const CONNECTIONS: usize = 4;
+/// The writes in flight on each connection, and on all.
+const OUTSTANDING: usize = 64;
+const IN_FLIGHT: usize = CONNECTIONS * OUTSTANDING;
 /// The longest that the writes may take.
 const TIMEOUT: Duration = Duration::from_secs(1800);
 /// The time that every system gets to release its buffers after the last write.
@@ -31,15 +31,14 @@ const VALUES: [usize; 2] = [100, 1000];
 pub(crate) struct Options {
     #[structopt(flatten)]
     variants: Variants,
+    #[structopt(flatten)]
+    common: Common,
     /// Number of records, each with a key of 16 bytes and a value of random bytes
     #[structopt(long, default_value = "1000000")]
     records: NonZeroU32,
     /// Value sizes in bytes [default: 100,1000, followed by thirteen typical shapes of data]
     #[structopt(long, use_delimiter = true)]
     values: Vec<usize>,
-    /// First of 26 TCP ports on 127.0.0.1
-    #[structopt(long, default_value = "7480")]
-    port: u16,
 }
 
 /// Fills one system at a time, and prints the tables.
@@ -62,25 +61,28 @@ fn records(options: &Options) -> Fallible<Samples> {
     let mut table =
         Samples::comparing(format!("Resident memory of the largest process, {keys} records"), Ratios::Below);
     let values = if options.values.is_empty() { &VALUES[..] } else { &options.values };
-    runner::compare(options.variants.runs, values, |_, &value| {
+    runner::compare(options.common.runs, values, |_, &value| {
         let row = format!("Values of {value} B");
-        let valkey = Valkey::start(false, Setup::single(MEMORY, options.port))?;
-        client::send_all(&valkey.addresses(), 1, sets(keys, value))?;
+        let valkey = Valkey::start(false, Setup::single(MEMORY, options.common.port))?;
+        // The keys are in the order in which the daemons get them.
+        let mut rng = Rng::from_u64(0);
+        let names = (0..keys).map(|number| numbered(Choice::Permuted.pick(keys, number, &mut rng)));
+        let sets = names.map(|name| format!("SET {} <noise:{value}>", name.escape_ascii()));
+        client::send_templates(valkey.address(0), 1, IN_FLIGHT, sets)?;
         process::pause(IDLE);
         table.compare(&row, valkey.name(), Unit::Megabytes, valkey.resident()?);
         drop(valkey);
+        let load = Load {
+            connections: CONNECTIONS,
+            outstanding: OUTSTANDING,
+            value,
+            keys,
+            choice: Choice::Permuted,
+            mix: Mix::RandomValues,
+        };
         for variant in options.variants.all() {
-            let daemons = Daemons::start(variant, Setup::new(&options.variants.dir, None))?;
-            let puts = Load::puts(&format!("{variant}: {row}"), daemons.client(), CLIENTS, keys);
-            let load = Load {
-                value,
-                operations,
-                choice: Choice::Permuted,
-                mix: Mix::RandomValues,
-                duration: TIMEOUT,
-                ..puts
-            };
-            eprintln!("{}", load::run(&load)?.line());
+            let daemons = Daemons::start(variant, Setup::new(&options.common.dir, None))?;
+            eprintln!("{variant}: {row} {}", load.run(&daemons.client(), TIMEOUT, operations)?);
             interrupt::check()?;
             process::pause(IDLE);
             table.compare(&row, variant, Unit::Megabytes, daemons.resident()?);
@@ -89,18 +91,4 @@ fn records(options: &Options) -> Fallible<Samples> {
         Ok(())
     })?;
     Ok(table)
-}
-
-/// SETs of `keys` records with random values of `value` bytes, in the order in which the daemons get them.
-fn sets(keys: u64, value: usize) -> impl Iterator<Item = Fallible<Pipeline>> {
-    let mut rng = Rng::from_u64(0);
-    let mut value = vec![0; value];
-    (0..keys).step_by(IN_FLIGHT).map(move |first| {
-        let mut sets = Pipeline::default();
-        for number in (first..keys).take(IN_FLIGHT) {
-            randomize(&mut value, &mut rng);
-            sets.push(&[b"SET", &numbered(Choice::Permuted.pick(keys, number, &mut rng)), &value]);
-        }
-        Ok(sets)
-    })
 }

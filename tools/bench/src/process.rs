@@ -1,20 +1,23 @@
-//! Finds programs, stops child processes, reads what they use, and waits for them.
+//! Finds and runs programs, stops child processes, reads what they use, and waits for them.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use haystack_launcher::text;
 use tempfile::TempDir;
 
 use crate::{Fallible, interrupt};
 
-/// The grace period between SIGTERM and SIGKILL.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// The usual pause between two looks at a condition.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The time after which a wait fails. It suffices to restore a large store, or to spread one over new nodes.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(600);
+/// The pause between two looks at a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The unit of the times in `/proc/PID/stat`.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
+/// The shell command that installs the client libraries, and makes them available to the following commands.
+pub(crate) const LIBRARIES: &str = ". tests/clients/setup.sh >&2";
 
 /// The path of an executable in `dir`, or else where the launcher looks for it.
 pub(crate) fn program_in(dir: Option<&Path>, name: &str) -> Fallible<PathBuf> {
@@ -37,34 +40,33 @@ pub(crate) fn temp_dir_in(parent: &Path) -> Fallible<TempDir> {
     Ok(created.map_err(|error| format!("{}: {error}", parent.display()))?)
 }
 
-/// A child process that is terminated when this handle is dropped.
-#[derive(Debug)]
-pub(crate) struct Process(pub(crate) Child);
-
-impl Process {
-    /// Whether the process has exited.
-    pub(crate) fn has_ended(&mut self) -> bool {
-        !matches!(self.0.try_wait(), Ok(None))
+/// Runs a program with its arguments and a short `input`, and returns its output. `remedy` says how to make it available.
+pub(crate) fn run(words: &[&str], input: &str, remedy: &str) -> Fallible<String> {
+    let mut command = Command::new(words[0]);
+    command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().map_err(|error| format!("{}: {error}; {remedy}", words[0]))?;
+    // The write fails if the child exits early. Its output then shows the reason.
+    let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
+    let output = child.wait_with_output()?;
+    if !output.status.success() {
+        return Err(format!("{}: {}: {}", words.join(" "), output.status, text(&output.stderr)).into());
     }
-
-    /// Ends the process with SIGKILL.
-    pub(crate) fn kill(mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+    Ok(text(&output.stdout))
 }
+
+/// Runs a shell command after [`LIBRARIES`], and returns its output.
+pub(crate) fn with_libraries(command: &str) -> Fallible<String> {
+    run(&["bash", "-ec", &format!("{LIBRARIES}; {command}")], "", "install bash")
+        .map_err(|error| format!("in the repository's root: {error}").into())
+}
+
+/// A child process that is killed when this handle is dropped.
+pub(crate) struct Process(pub(crate) Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // The ID of a process that has been reaped may already belong to another process.
-        if self.has_ended() {
-            return;
-        }
-        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
-        if !until(TIMEOUT, || self.has_ended()) {
-            let _ = self.0.kill();
-            let _ = self.0.wait();
-        }
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
@@ -145,11 +147,11 @@ pub(crate) fn pause(duration: Duration) {
     std::thread::sleep(duration);
 }
 
-/// Polls a condition. Returns false if `limit` passes first.
+/// Polls a condition. Returns false if `limit` passes first, or a signal arrives.
 pub(crate) fn until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let begin = now();
     while !condition() {
-        if begin.elapsed() > limit {
+        if begin.elapsed() > limit || interrupt::is_requested() {
             return false;
         }
         pause(POLL_INTERVAL);
@@ -157,18 +159,22 @@ pub(crate) fn until(limit: Duration, mut condition: impl FnMut() -> bool) -> boo
     true
 }
 
-/// Repeats a step until it returns true, with a pause of `interval`. Fails with the step, after `limit`, or on a signal.
-pub(crate) fn wait_for(
+/// Polls a condition. Fails with it, after [`TIMEOUT`], or on a signal.
+pub(crate) fn wait(goal: &str, condition: impl FnMut() -> Fallible<bool>) -> Fallible<()> {
+    repeat(goal, POLL_INTERVAL, condition)
+}
+
+/// Like [`wait`], with a pause of `interval` after each step that returns false.
+pub(crate) fn repeat(
     goal: &str,
-    limit: Duration,
     interval: Duration,
     mut step: impl FnMut() -> Fallible<bool>,
 ) -> Fallible<()> {
     let begin = now();
     while !step()? {
         interrupt::check()?;
-        if begin.elapsed() > limit {
-            return Err(format!("timed out after {limit:?} while waiting for {goal}").into());
+        if begin.elapsed() > TIMEOUT {
+            return Err(format!("timed out after {TIMEOUT:?} while waiting for {goal}").into());
         }
         pause(interval);
     }

@@ -17,7 +17,7 @@ use crate::hosts::HOSTS;
 use crate::report::machine;
 use crate::samples::Samples;
 use crate::system::{Product, Setup, System};
-use crate::variants::{Variants, seconds};
+use crate::variants::{Common, Variants, seconds};
 use crate::workloads::Workload;
 use crate::{Fallible, workloads};
 
@@ -29,6 +29,8 @@ pub(crate) struct Options {
     #[structopt(flatten)]
     variants: Variants,
     #[structopt(flatten)]
+    common: Common,
+    #[structopt(flatten)]
     fill: Fill,
     /// Workloads to measure; set-100k needs up to 10 GB of disk, and bullmq and costs install their libraries
     #[structopt(
@@ -38,15 +40,9 @@ pub(crate) struct Options {
         possible_values = &[workloads::names(), vec![bulk::NAME, costs::NAME]].concat()
     )]
     workloads: Vec<String>,
-    /// Ratios that `costs` measures. Any other workload's processor time is compared with Valkey's [default: all ratios]
+    /// Ratios that `costs` measures [default: all]
     #[structopt(long, use_delimiter = true, possible_values = &costs::ratio_names())]
     ratios: Vec<String>,
-    /// Database for BullMQ
-    #[structopt(long, default_value = "0")]
-    database: u8,
-    /// First TCP port on 127.0.0.1; Valkey and each cluster use three
-    #[structopt(long, default_value = "7480")]
-    port: u16,
     /// Seconds per measurement
     #[structopt(long, default_value = "3", parse(try_from_str = seconds))]
     duration: Duration,
@@ -55,7 +51,7 @@ pub(crate) struct Options {
 impl Options {
     /// The setup of the system number `index`, with room for the `added` bytes of the workloads.
     fn setup(&self, dir: &Path, index: usize, added: u64) -> Setup {
-        Setup::new(dir, self.port + HOSTS * index as u16).with_memory_limit(self.fill.limit_mib(added))
+        Setup::new(dir, self.common.port + HOSTS * index as u16).with_memory_limit(self.fill.limit_mib(added))
     }
 
     /// Starts and fills a system.

@@ -1,45 +1,17 @@
 //! Latencies and throughput of one run, and how they are printed.
 
+use std::fmt::{self, Display};
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
 /// The histogram's upper bound in nanoseconds: a minute.
 const LONGEST: u64 = 60_000_000_000;
 
-/// Times a run, excluding its warm-up.
-pub(crate) struct Stopwatch {
-    begin: Instant,
-    /// The length of the warm-up. It is reset to zero when the warm-up ends.
-    warm_up: Duration,
-}
-
-#[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
-impl Stopwatch {
-    pub(crate) fn start(warm_up: Duration) -> Self {
-        Self { begin: Instant::now(), warm_up }
-    }
-
-    /// The measured time so far. When the warm-up ends, it clears the latencies in `measured` but keeps the failures.
-    pub(crate) fn read(&mut self, measured: &mut Measured) -> Duration {
-        let elapsed = self.begin.elapsed();
-        if self.warm_up.is_zero() {
-            return elapsed;
-        }
-        if elapsed >= self.warm_up {
-            *self = Self::start(Duration::ZERO);
-            measured.done = 0;
-            measured.latency.reset();
-        }
-        Duration::ZERO
-    }
-}
-
 /// What one run measured.
 #[derive(Debug)]
 pub(crate) struct Measured {
-    pub(crate) name: String,
     /// Operations answered.
     pub(crate) done: u64,
     /// Operations that failed or whose outcome is unknown.
@@ -52,11 +24,11 @@ pub(crate) struct Measured {
 
 impl Measured {
     /// An empty run.
-    pub(crate) fn new(name: &str) -> Self {
+    pub(crate) fn new() -> Self {
         let latency = Histogram::new_with_bounds(1, LONGEST, 3).unwrap_or_else(|error| {
             unreachable!("three digits between 1 ns and a minute are a valid histogram: {error}")
         });
-        Self { name: name.to_owned(), done: 0, failed: 0, took: Duration::ZERO, latency }
+        Self { done: 0, failed: 0, took: Duration::ZERO, latency }
     }
 
     /// Records one reply.
@@ -83,12 +55,13 @@ impl Measured {
     pub(crate) fn percentile(&self, quantile: f64) -> f64 {
         self.latency.value_at_quantile(quantile) as f64 / 1e3
     }
+}
 
-    /// A one-line summary.
-    pub(crate) fn line(&self) -> String {
-        format!(
-            "{:<28} {:>10.0} op/s   p50 {:>8.1} us   p99 {:>8.1} us   p99.9 {:>8.1} us   max {:>9.1} us   failed {}",
-            self.name,
+impl Display for Measured {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{:>10.0} op/s   p50 {:>8.1} us   p99 {:>8.1} us   p99.9 {:>8.1} us   max {:>9.1} us   failed {}",
             self.rate(),
             self.percentile(0.5),
             self.percentile(0.99),
@@ -106,21 +79,4 @@ pub(crate) fn machine() -> String {
     let model = cpu.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or_default();
     let kernel = read("/proc/sys/kernel/osrelease");
     format!("{}, Linux {}", model.trim_start_matches([' ', '\t', ':']), kernel.trim())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_end_of_the_warm_up_clears_replies_and_keeps_failures() {
-        let mut watch = Stopwatch::start(Duration::from_nanos(1));
-        let mut measured = Measured::new("");
-        measured.record(Duration::from_secs(1));
-        measured.failed = 1;
-        while watch.read(&mut measured).is_zero() {}
-        measured.record(Duration::from_micros(1));
-        watch.read(&mut measured);
-        assert_eq!((measured.done, measured.failed, measured.latency.max()), (1, 1, 1000));
-    }
 }

@@ -40,7 +40,7 @@ pub(crate) fn alternate(
     run: u32,
     duration: Duration,
 ) -> Fallible<Vec<Vec<f64>>> {
-    let empty = |ports: &Vec<Turn<'_>>| Vec::from_iter(ports.iter().map(|_| Measured::new("")));
+    let empty = |ports: &Vec<Turn<'_>>| Vec::from_iter(ports.iter().map(|_| Measured::new()));
     let mut sums = Vec::from_iter(systems.iter().map(empty));
     let mut order = Vec::from_iter(0..systems.len());
     let mut rng = Rng::from_u64(0);

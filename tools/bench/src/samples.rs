@@ -52,9 +52,10 @@ fn median(sorted: &[f64]) -> f64 {
 }
 
 /// Where [`Samples::compare`] shows a system's ratio to the baseline.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Ratios {
     /// Instead of the system's value.
+    #[default]
     Instead,
     /// In a further column for each system but the baseline.
     Beside,
@@ -63,9 +64,9 @@ pub(crate) enum Ratios {
 }
 
 /// Rows and columns appear in the order of their first samples. A table without samples prints nothing.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Samples {
-    title: String,
+    pub(crate) title: String,
     rows: Vec<String>,
     columns: Vec<String>,
     /// The unit and the sorted samples of each cell, by row and column.
@@ -81,15 +82,7 @@ impl Samples {
     }
 
     pub(crate) fn comparing(title: impl Display, ratios: Ratios) -> Self {
-        let title = title.to_string();
-        Self {
-            title,
-            rows: Vec::new(),
-            columns: Vec::new(),
-            cells: BTreeMap::new(),
-            ratios,
-            baselines: BTreeMap::new(),
-        }
+        Self { title: title.to_string(), ratios, ..Self::default() }
     }
 
     /// Adds a system's value and its ratio to the baseline's in the same run. The baseline is first in every run.

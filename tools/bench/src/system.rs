@@ -6,6 +6,7 @@ mod valkey;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -51,6 +52,8 @@ pub(crate) struct Setup {
     pub(crate) dir: PathBuf,
     /// The first server's Redis port, after which the others follow. Only daemons on loopback can do without.
     pub(crate) port: Option<u16>,
+    /// If set, each daemon has its own ext4 of this size on a loop device, in a mount namespace that ends with it.
+    pub(crate) disk_mib: Option<NonZeroU32>,
     /// Further lines of the daemons' configuration file.
     pub(crate) settings: String,
 }
@@ -59,7 +62,8 @@ impl Setup {
     /// Three servers on loopback.
     pub(crate) fn new(dir: impl AsRef<Path>, port: impl Into<Option<u16>>) -> Self {
         let dir = dir.as_ref().to_owned();
-        Self { hosts: Hosts::Loopback, servers: HOSTS, dir, port: port.into(), settings: String::new() }
+        let port = port.into();
+        Self { hosts: Hosts::Loopback, servers: HOSTS, dir, port, disk_mib: None, settings: String::new() }
     }
 
     /// One server on loopback.

@@ -68,6 +68,19 @@ impl Display for Variant {
 }
 
 #[derive(StructOpt)]
+pub(crate) struct Common {
+    /// Repetitions of each measurement; the tables show medians
+    #[structopt(long, default_value = "1")]
+    pub(crate) runs: NonZeroU32,
+    /// Directory on the disk to measure; needs 10 GB or more
+    #[structopt(long, default_value = "/var/tmp")]
+    pub(crate) dir: PathBuf,
+    /// First of the servers' consecutive TCP ports on 127.0.0.1
+    #[structopt(long, default_value = "7480")]
+    pub(crate) port: u16,
+}
+
+#[derive(StructOpt)]
 pub(crate) struct Variants {
     /// Partition counts to measure, each a number or `auto`
     #[structopt(long, default_value = "auto,64", use_delimiter = true)]
@@ -78,12 +91,6 @@ pub(crate) struct Variants {
     /// Directory with another release's haystackd, to measure in the same run
     #[structopt(long, parse(from_os_str = leak))]
     pub(crate) against: Option<&'static Path>,
-    /// Repetitions of each measurement; the tables show medians
-    #[structopt(long, default_value = "1")]
-    pub(crate) runs: NonZeroU32,
-    /// Directory on the disk to measure; needs up to 10 GB
-    #[structopt(long, default_value = "/var/tmp")]
-    pub(crate) dir: PathBuf,
 }
 
 impl Variants {

@@ -1,4 +1,4 @@
-//! The table of Redis workloads. `zones` and `redis` take any row in `--workloads`, and `costs` in `--ratios`.
+//! The table of Redis workloads. `zones` and `redis` take any row in `--workloads`, and a ratio of `costs` may name any.
 //!
 //! A new workload is one row, such as `read("strlen", "STRLEN <record:0..1000>")`. [`Workload`] has the further options.
 
@@ -225,7 +225,7 @@ mod tests {
             let refill = workload.backlog.iter().map(|(_, refill)| refill);
             let templates = workload.steps.iter().chain(needs).chain(refill).map(String::as_str);
             for template in templates.chain(workload.worker) {
-                assert!(encoder.pipeline(template, 1).is_ok(), "{template}");
+                assert!(encoder.pipeline([template]).is_ok(), "{template}");
             }
         }
     }

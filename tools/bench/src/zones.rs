@@ -3,7 +3,7 @@
 mod bullmq;
 mod layout;
 
-use std::num::{NonZeroU16, NonZeroU32};
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use structopt::StructOpt;
@@ -16,10 +16,14 @@ use crate::samples::{Ratios, Samples, Unit};
 use crate::system::System;
 use crate::variants::seconds;
 use crate::workloads::{self, Clients, Driver, Workload};
-use crate::{Fallible, runner};
+use crate::{Fallible, process, runner};
 use bullmq::BullMq;
 use layout::Layout;
 
+/// The clients in all zones together, unless a workload has only one.
+const CLIENTS: u16 = 48;
+const SYNC: Duration = Duration::from_millis(1);
+const ROUND_TRIP: Duration = Duration::from_millis(1);
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(40);
 const DEFAULT_WORKLOADS: &str = "get,near-get,far-get,set,incr,hset,zadd,zpopmin,xadd,group,own-group,rq-multi,watch,\
     rate-limit,dependent-reads,brpop,pipeline,bullmq";
@@ -37,18 +41,6 @@ pub(crate) struct Options {
     workloads: Vec<String>,
     #[structopt(flatten)]
     fill: Fill,
-    /// Clients in all zones together; `pipeline`, `near-get` and `far-get` always have one
-    #[structopt(long, default_value = "48")]
-    clients: NonZeroU16,
-    /// Round trip between zones, in milliseconds
-    #[structopt(long, default_value = "1", parse(try_from_str = milliseconds))]
-    round_trip: Duration,
-    /// Duration of a sync, in milliseconds
-    #[structopt(long, default_value = "1", parse(try_from_str = milliseconds))]
-    sync: Duration,
-    /// Run the daemons in memory mode
-    #[structopt(long)]
-    in_memory: bool,
     /// Seconds per measurement; `bullmq` takes twice as long
     #[structopt(long, default_value = "1", parse(try_from_str = seconds))]
     duration: Duration,
@@ -57,29 +49,24 @@ pub(crate) struct Options {
     runs: NonZeroU32,
 }
 
-fn milliseconds(text: &str) -> Result<Duration, &'static str> {
-    let millis = text.parse::<f64>().ok().filter(|millis| (0.0..=1000.0).contains(millis));
-    millis.map(|millis| Duration::from_secs_f64(millis / 1e3)).ok_or("expected 0 to 1000 milliseconds")
-}
-
 /// Prints the tables. Fails afterwards if any operation failed.
 pub(crate) fn run(options: &Options) -> Fallible<()> {
-    let Options { clients, round_trip, sync, duration, runs, fill, .. } = *options;
+    let Options { duration, runs, fill, .. } = *options;
     let workloads = workloads::named(&options.workloads);
     let has_bullmq = workloads.iter().any(|workload| workload.driver == Driver::BullMq);
     // The zones cannot reach a package registry.
     if has_bullmq && !hosts::is_unshared() {
-        bullmq::install()?;
+        process::with_libraries("true")?;
     }
     let layouts = || options.systems.iter().zip(0..);
     let far_ports = layouts().flat_map(|(layout, index)| layout.far_ports(index)).collect();
-    let delays = Delays { near: round_trip / 2, far: FAR_ROUND_TRIP / 2, far_ports };
-    Hosts::create_zones(delays, sync)?;
+    let delays = Delays { near: ROUND_TRIP / 2, far: FAR_ROUND_TRIP / 2, far_ports };
+    Hosts::create_zones(delays, SYNC)?;
     let limit_mib = fill.limit_mib(workloads.iter().map(|it| it.added_bytes(duration * runs.get())).sum());
     // Each layout with its system, and with the one for BullMQ if that differs.
     let mut columns = Vec::new();
     for (layout, index) in layouts() {
-        let system = layout.start(index, layout.is_valkey() || !options.in_memory, fill, limit_mib)?;
+        let system = layout.start(index, true, fill, limit_mib)?;
         // BullMQ cannot send WAIT, so it gets a Valkey without persistence.
         let unsynced =
             (has_bullmq && layout.is_valkey()).then(|| layout.start(index, false, fill, limit_mib));
@@ -93,7 +80,7 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
     let mut latencies = Samples::new("Latency of one client");
     let mut medians = Samples::new("Median latency");
     for workload in workloads {
-        let workers = workload.worker.map(|_| format!(", {clients} workers"));
+        let workers = workload.worker.map(|_| format!(", {CLIENTS} workers"));
         let row = workload.name.clone() + &workers.unwrap_or_default();
         let mut backlogs = vec![0; columns.len()];
         runner::compare(runs, columns.iter().enumerate(), |run, (index, (layout, system, unsynced))| {
@@ -121,7 +108,7 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
         })?;
     }
     println!(
-        "{}; {clients} clients, round trip {round_trip:?}, sync {sync:?}; filled with {} keys\n{rates}{latencies}{medians}{costs}",
+        "{}; {CLIENTS} clients, round trip {ROUND_TRIP:?}, sync {SYNC:?}; filled with {} keys\n{rates}{latencies}{medians}{costs}",
         machine(),
         fill.records().keys
     );
@@ -143,8 +130,7 @@ fn measure(
     let mut measure_from = |zone: usize| {
         let places =
             if layout.sites.is_some() { vec![0] } else { Vec::from_iter(zone..zone + usize::from(HOSTS)) };
-        let clients = options.clients.get();
-        let load = Load { system, workload, clients, places, awaits_replica: layout.is_valkey() };
+        let load = Load { system, workload, clients: CLIENTS, places, awaits_replica: layout.is_valkey() };
         load.with_backlog(backlog, |backlog| match workload.driver {
             Driver::BullMq => bullmq.run(&load, backlog, options.duration),
             _ => load.run(Length::Time(options.duration)),

@@ -3,20 +3,18 @@
 //! Valkey's clock for `allkeys-lru` counts seconds, so it favors slow traces. An exact LRU list shows its best case.
 
 use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
 
 use haystack_wire::rng::Rng;
 use redis::{Connection, InfoDict};
 
 use super::Options;
 use crate::hosts::HOSTS;
-use crate::process::{POLL_INTERVAL, wait_for};
+use crate::process::wait;
 use crate::samples::{Samples, Unit};
 use crate::system::{Daemons, MEMORY, Setup, System, Valkey};
 use crate::variants::{Partitions, Variant};
 use crate::{Fallible, interrupt};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const LIMIT_MIB: u64 = 2;
 const VALUE: [u8; 100] = [b'x'; 100];
 const PIPELINE: u64 = 100;
@@ -72,18 +70,16 @@ const CASES: [Case; 6] = [
 
 fn restart(daemons: &mut Daemons, step: usize) -> Fallible<()> {
     daemons.stop_and_start(step);
-    wait_for("a daemon to restart", TIMEOUT, POLL_INTERVAL, || Ok(daemons.serves_redis()))?;
-    daemons.ctl(&["--timeout", "60", "wait", "--ready"]).map(drop)
+    wait("a daemon to restart", || Ok(daemons.serves_redis()))?;
+    daemons.ctl(&["wait", "--ready"]).map(drop)
 }
 
 /// A new node takes over from an old one, so that the capacity stays.
 fn drain(daemons: &mut Daemons, step: usize) -> Fallible<()> {
     if step == 1 {
         daemons.join();
-        wait_for("a daemon to join", TIMEOUT, POLL_INTERVAL, || {
-            Ok(daemons.ctl(&["drain", "n3", "--plan"]).is_ok())
-        })?;
-        daemons.ctl(&["--timeout", "120", "drain", "n3", "--wait"])?;
+        wait("a daemon to join", || Ok(daemons.ctl(&["drain", "n3", "--plan"]).is_ok()))?;
+        daemons.ctl(&["drain", "n3", "--wait"])?;
     }
     Ok(())
 }
@@ -166,7 +162,7 @@ pub(super) fn measure(options: &Options, variant: Variant, table: &mut Samples) 
         let (databases, partitions): (&[u8], _) =
             if has_neighbor { (&[1, 2], Partitions::Count(4)) } else { (&[0], variant.partitions) };
         let mut daemons = options.start(Variant { partitions, ..variant }, LIMIT_MIB, databases)?;
-        let valkey = Valkey::start(false, Setup::single(MEMORY, options.port))?;
+        let valkey = Valkey::start(false, Setup::single(MEMORY, options.common.port))?;
         let mut ours = Cache::open(&daemons, databases)?;
         let mut theirs = Cache::open(&valkey, databases)?;
         ours.fill((LIMIT_MIB << 20) / VALUE.len() as u64)?;

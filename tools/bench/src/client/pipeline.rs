@@ -33,8 +33,8 @@ impl Pipeline {
 /// | `<noise:N>` | N random bytes, so that the resend guard never sees a pipeline twice |
 /// | `<random:A..B>` | A random number from A to below B |
 /// | `<record:A..B>` | The key of the record of `--fill` that has such a number |
-/// | `<index>` | The number of the template's repetition in its pipeline |
-/// | `<unique>` | A number that is new in each repetition |
+/// | `<index>` | The template's position in its pipeline |
+/// | `<unique>` | A number that is new in each expansion of a template |
 /// | `<measurement>` | A number that is new for each encoder |
 /// | `<client>` | The client's number |
 /// | `<reply:N>` | Line N, from 0, of the replies to the operation's previous step |
@@ -51,12 +51,15 @@ impl Encoder {
         Self { rng, measurement: UNIQUE.fetch_add(1, Ordering::Relaxed), client: 0, reply: Vec::new() }
     }
 
-    /// A pipeline that repeats the template `depth` times.
-    pub(crate) fn pipeline(&mut self, template: &str, depth: usize) -> Fallible<Pipeline> {
+    /// A pipeline with the commands of these templates.
+    pub(crate) fn pipeline(
+        &mut self,
+        templates: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Fallible<Pipeline> {
         let mut pipeline = Pipeline::default();
-        for index in 0..depth {
+        for (index, template) in templates.into_iter().enumerate() {
             let unique = UNIQUE.fetch_add(1, Ordering::Relaxed);
-            for command in template.split("; ") {
+            for command in template.as_ref().split("; ") {
                 let words = command.split(' ').map(|word| self.expand(word, index, unique));
                 let words = words.collect::<Fallible<Vec<_>>>()?;
                 pipeline.push(&Vec::from_iter(words.iter().map(Vec::as_slice)));
@@ -112,13 +115,13 @@ mod tests {
     #[test]
     fn a_template_is_repeated_with_its_placeholders_replaced() {
         let mut encoder = Encoder { client: 7, reply: b"*1\r\n:5\r\n".to_vec(), ..Encoder::new() };
-        let pipeline = encoder.pipeline("A k<client>-<index>; B <random:3..4> <reply:1> >", 2).unwrap();
+        let pipeline = encoder.pipeline(["A k<client>-<index>; B <random:3..4> <reply:1> >"; 2]).unwrap();
         let mut expected = Pipeline::default();
         for key in [b"k7-0", b"k7-1"] {
             expected.push(&[b"A", key]);
             expected.push(&[b"B", b"3", b":5", b">"]);
         }
         assert_eq!((pipeline.bytes, pipeline.commands), (expected.bytes, 4));
-        assert!(encoder.pipeline("GET <typo>", 1).is_err());
+        assert!(encoder.pipeline(["GET <typo>"]).is_err());
     }
 }

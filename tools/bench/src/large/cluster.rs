@@ -1,17 +1,17 @@
 //! The maintenance of three durable daemons.
 
 use std::collections::BTreeMap;
+use std::iter::repeat_n;
 use std::path::Path;
 use std::time::Duration;
 
 use haystack_client::{GroupId, GroupStatus, LogIndex};
 
-use super::Options;
 use super::maintenance::Maintenance;
 use crate::Fallible;
-use crate::client::{self, Encoder};
+use crate::client;
 use crate::fill::{Records, expiring_set};
-use crate::process::now;
+use crate::process::{now, repeat, wait};
 use crate::system::{Daemons, System as _, counter, partitions};
 
 const CONNECTIONS: usize = 8;
@@ -24,13 +24,8 @@ const SMALL_PIPELINES: usize = 16;
 /// The time without a checkpoint after which the last one counts as ended. Partitions and nodes write theirs in turn.
 const QUIET: Duration = Duration::from_millis(300);
 
-fn ctl(daemons: &Daemons, options: &Options, args: &[&str]) -> Fallible<()> {
-    let timeout = format!("--timeout={}ms", options.timeout.as_millis());
-    daemons.ctl(&[args, &[&timeout]].concat()).map(drop)
-}
-
 /// Kills the victim and starts it again. Returns once it has applied all that was decided before.
-fn revive(daemons: &mut Daemons, options: &Options, victim: usize, loses_disk: bool) -> Fallible<()> {
+fn revive(daemons: &mut Daemons, victim: usize, loses_disk: bool) -> Fallible<()> {
     let highest = |group: &GroupStatus| {
         let reports = group.replicas.iter().filter_map(|replica| replica.report);
         Some((group.group, reports.map(|report| report.decided).max()?))
@@ -38,7 +33,7 @@ fn revive(daemons: &mut Daemons, options: &Options, victim: usize, loses_disk: b
     let decided: Option<BTreeMap<_, _>> = partitions(&daemons.status(victim)?).map(highest).collect();
     let decided = decided.ok_or("a partition has no replica that answers")?;
     daemons.kill_and_start(victim, loses_disk);
-    options.wait("the node to catch up", || {
+    wait("the node to catch up", || {
         daemons.check()?;
         let Ok(status) = daemons.status(victim) else { return Ok(false) };
         let has_applied = |(id, index): (&GroupId, &LogIndex)| {
@@ -51,22 +46,16 @@ fn revive(daemons: &mut Daemons, options: &Options, victim: usize, loses_disk: b
 }
 
 /// Overwrites records until the victim is far into a checkpoint, and returns the bytes of its log.
-fn lengthen_log(daemons: &Daemons, options: &Options, victim: usize) -> Fallible<u64> {
+fn lengthen_log(daemons: &Daemons, Records { keys, value }: Records, victim: usize) -> Fallible<u64> {
     const WRITTEN: &str = "storage.checkpoint_written_bytes";
-    let Records { keys, value } = options.records();
     let server = daemons.fastest()?;
     let set = expiring_set(&format!("<record:0..{keys}>"), value);
-    let mut encoder = Encoder::new();
     // The values are random, so a checkpoint is larger than they are.
     let mut wanted = keys * value as u64;
     let mut before = counter(&[daemons.status(victim)?], WRITTEN);
     let mut log = 0;
-    options.repeat("a checkpoint", || {
-        client::send_all(
-            &[server],
-            CONNECTIONS,
-            (0..SMALL_PIPELINES).map(|_| encoder.pipeline(&set, DEPTH)),
-        )?;
+    repeat("a checkpoint", Duration::ZERO, || {
+        client::send_templates(server, CONNECTIONS, DEPTH, repeat_n(&set, SMALL_PIPELINES * DEPTH))?;
         let status = [daemons.status(victim)?];
         let written = counter(&status, WRITTEN) - before;
         let is_running = counter(&status, "storage.checkpointing") > 0;
@@ -83,24 +72,19 @@ fn lengthen_log(daemons: &Daemons, options: &Options, victim: usize) -> Fallible
 }
 
 impl Maintenance for Daemons {
-    fn begin_checkpoint(&mut self, options: &Options) -> Fallible<()> {
+    fn begin_checkpoint(&mut self) -> Fallible<()> {
         let server = self.fastest()?;
-        let mut encoder = Encoder::new();
         let mut observe = self.observer()?;
-        options.repeat("a checkpoint", || {
-            client::send_all(
-                &[server],
-                CONNECTIONS,
-                (0..LONG_WRITES).map(|_| encoder.pipeline(LONG_WRITE, 1)),
-            )?;
+        repeat("a checkpoint", Duration::ZERO, || {
+            client::send_templates(server, CONNECTIONS, 1, repeat_n(LONG_WRITE, LONG_WRITES))?;
             Ok(counter(&observe()?, "storage.checkpointing") > 0)
         })
     }
 
-    fn await_checkpoints(&mut self, options: &Options) -> Fallible<()> {
+    fn await_checkpoints(&mut self) -> Fallible<()> {
         let mut observe = self.observer()?;
         let mut last_seen = now();
-        options.wait("the end of a checkpoint", || {
+        wait("the end of a checkpoint", || {
             if counter(&observe()?, "storage.checkpointing") > 0 {
                 last_seen = now();
             }
@@ -108,38 +92,33 @@ impl Maintenance for Daemons {
         })
     }
 
-    fn replace(&mut self, options: &Options, victim: usize) -> Fallible<()> {
-        revive(self, options, victim, true)
+    fn replace(&mut self, victim: usize) -> Fallible<()> {
+        revive(self, victim, true)
     }
 
-    fn prepare_restart(
-        &mut self,
-        options: &Options,
-        victim: usize,
-        wants_longest_log: bool,
-    ) -> Fallible<Option<u64>> {
-        wants_longest_log.then(|| lengthen_log(self, options, victim)).transpose()
+    fn prepare_restart(&mut self, victim: usize, overwritten: Option<Records>) -> Fallible<Option<u64>> {
+        overwritten.map(|records| lengthen_log(self, records, victim)).transpose()
     }
 
-    fn restart(&mut self, options: &Options, victim: usize) -> Fallible<()> {
-        revive(self, options, victim, false)
+    fn restart(&mut self, victim: usize) -> Fallible<()> {
+        revive(self, victim, false)
     }
 
-    fn await_redundancy(&mut self, options: &Options) -> Fallible<()> {
-        ctl(self, options, &["rolling-check", "--wait"])?;
-        options.wait("the Redis ports", || Ok(self.serves_redis()))
+    fn await_redundancy(&mut self) -> Fallible<()> {
+        self.ctl(&["rolling-check", "--wait"])?;
+        wait("the Redis ports", || Ok(self.serves_redis()))
     }
 
-    fn backup(&mut self, options: &Options, file: &Path) -> Fallible<()> {
-        ctl(self, options, &["backup", &file.to_string_lossy()])
+    fn backup(&mut self, file: &Path) -> Fallible<()> {
+        self.ctl(&["backup", &file.to_string_lossy()]).map(drop)
     }
 
     fn discard(&mut self) -> Fallible<()> {
         self.start_anew()
     }
 
-    fn restore(&mut self, options: &Options, file: &Path) -> Fallible<()> {
-        ctl(self, options, &["restore", &file.to_string_lossy()])?;
-        options.wait("the Redis ports", || Ok(self.serves_redis()))
+    fn restore(&mut self, file: &Path) -> Fallible<()> {
+        self.ctl(&["restore", &file.to_string_lossy()])?;
+        wait("the Redis ports", || Ok(self.serves_redis()))
     }
 }

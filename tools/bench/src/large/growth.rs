@@ -6,11 +6,11 @@ use std::time::Duration;
 use haystack_client::{NodeId, Status};
 
 use super::Options;
-use super::probe::{Probe, ranked_ports};
+use super::probe::{during, ranked_ports};
 use crate::Fallible;
 use crate::fill::Records;
 use crate::hosts::HOSTS;
-use crate::process::{memory, now, pause};
+use crate::process::{memory, now, pause, repeat};
 use crate::samples::{Samples, Unit};
 use crate::system::{Daemons, System as _, partitions};
 
@@ -31,8 +31,7 @@ pub(super) fn measure(options: &Options, table: &mut Samples) -> Fallible<()> {
     let (ports, _) = ranked_ports(daemons)?;
     add("Partitions before", Unit::Number, daemons.partition_sizes()?.len() as f64);
     add("Resident memory of the largest daemon before", Unit::Megabytes, daemons.resident()?);
-    let probe = Probe { ports: &ports, records, rate: options.rate.get() };
-    let (result, load) = probe.during("Growth", || grow(options, daemons, &mut add));
+    let (result, load) = during("Growth", &ports, records, || grow(daemons, &mut add));
     add("Failed requests", Unit::Total, load.failed as f64);
     for (row, quantile) in [("p99", 0.99), ("p99.9", 0.999), ("Longest wait", 1.0)] {
         add(row, Unit::Micros, load.percentile(quantile));
@@ -50,13 +49,13 @@ pub(super) fn measure(options: &Options, table: &mut Samples) -> Fallible<()> {
     daemons.expect_records(records.keys)
 }
 
-fn grow(options: &Options, daemons: &mut Daemons, add: &mut impl FnMut(&str, Unit, f64)) -> Fallible<()> {
+fn grow(daemons: &mut Daemons, add: &mut impl FnMut(&str, Unit, f64)) -> Fallible<()> {
     let start = now();
     (HOSTS..NODES).for_each(|_| daemons.join());
     let mut layout = Vec::new();
     let mut changed = start;
     let mut has_spread = false;
-    let result = options.repeat("the cluster to settle", || {
+    let result = repeat("the cluster to settle", Duration::ZERO, || {
         pause(LOOK_PERIOD);
         daemons.check()?;
         let Ok(status) = daemons.status(0) else { return Ok(false) };

@@ -1,13 +1,14 @@
 //! The measurements that both systems undergo.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use redis::cmd;
 
 use super::Options;
 use super::maintenance::Maintenance;
-use super::probe::{Probe, ranked_ports};
-use crate::process::{lifetime_processor_time, now, temp_dir_in};
+use super::probe::{during, ranked_ports};
+use crate::process::{TIMEOUT, lifetime_processor_time, now, temp_dir_in, wait};
 use crate::samples::{Samples, Unit};
 use crate::{Fallible, client};
 
@@ -15,7 +16,7 @@ use crate::{Fallible, client};
 const SETS: usize = 201;
 
 /// A part begins when no checkpoint runs.
-pub(super) type Part = fn(&Options, &mut dyn Maintenance, &mut Samples) -> Fallible<()>;
+pub(super) type Part = fn(&mut Trial<'_>) -> Fallible<()>;
 
 /// Every part, with its name on the command line. Those that discard data are last.
 pub(super) const PARTS: [(&str, Part); 8] = [
@@ -29,119 +30,120 @@ pub(super) const PARTS: [(&str, Part); 8] = [
     ("flush", flush),
 ];
 
-/// Records how long `work` takes, and how a load on `ports` fares meanwhile.
-fn observe(
-    options: &Options,
-    system: &mut dyn Maintenance,
-    table: &mut Samples,
-    (row, ports): (&str, &[u16]),
-    work: impl FnOnce(&mut dyn Maintenance) -> Fallible<()>,
-) -> Fallible<()> {
-    let name = system.name();
-    let probe = Probe { ports, records: options.records(), rate: options.rate.get() };
-    let (took, load) = probe.during(row, || {
-        let start = now();
-        work(system).map(|()| start.elapsed())
-    });
-    let mut add =
-        |figure: &str, unit, value| table.add_and_print(format!("{row}: {figure}"), &name, unit, value);
-    if !ports.is_empty() {
-        add("failed requests", Unit::Total, load.failed as f64);
+/// One run of a part on one system.
+pub(super) struct Trial<'a> {
+    pub(super) options: &'a Options,
+    pub(super) system: &'a mut dyn Maintenance,
+    pub(super) table: &'a mut Samples,
+}
+
+impl Trial<'_> {
+    fn add(&mut self, row: impl Display, unit: Unit, value: f64) {
+        self.table.add_and_print(row, self.system.name(), unit, value);
     }
-    add("time", Unit::Seconds, took?.as_secs_f64());
-    if !ports.is_empty() {
-        for (figure, quantile) in [("p99", 0.99), ("p99.9", 0.999), ("longest wait", 1.0)] {
-            add(figure, Unit::Micros, load.percentile(quantile));
+
+    /// Records how long `work` takes, and how a load on `ports` fares meanwhile.
+    fn observe(
+        &mut self,
+        row: &str,
+        ports: &[u16],
+        work: impl FnOnce(&mut dyn Maintenance) -> Fallible<()>,
+    ) -> Fallible<()> {
+        let (took, load) = during(row, ports, self.options.records(), || {
+            let start = now();
+            work(self.system).map(|()| start.elapsed())
+        });
+        if !ports.is_empty() {
+            self.add(format!("{row}: failed requests"), Unit::Total, load.failed as f64);
         }
+        self.add(format!("{row}: time"), Unit::Seconds, took?.as_secs_f64());
+        if !ports.is_empty() {
+            for (figure, quantile) in [("p99", 0.99), ("p99.9", 0.999), ("longest wait", 1.0)] {
+                self.add(format!("{row}: {figure}"), Unit::Micros, load.percentile(quantile));
+            }
+        }
+        Ok(())
     }
-    Ok(())
+
+    /// Fails unless the store holds as many keys as were written.
+    fn expect_records(&self) -> Fallible<()> {
+        let found: u64 = cmd("DBSIZE").query(&mut client::connect(self.system.fastest()?)?)?;
+        let keys = self.options.records().keys;
+        if found < keys { Err(format!("the store holds only {found} of {keys} keys").into()) } else { Ok(()) }
+    }
 }
 
-/// Fails unless the store holds as many keys as were written.
-fn expect_records(options: &Options, system: &mut dyn Maintenance) -> Fallible<()> {
-    let found: u64 = cmd("DBSIZE").query(&mut client::connect(system.fastest()?)?)?;
-    let keys = options.records().keys;
-    if found < keys { Err(format!("the store holds only {found} of {keys} keys").into()) } else { Ok(()) }
-}
-
-fn rest(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
-    let (ports, _) = ranked_ports(system)?;
+fn rest(trial: &mut Trial<'_>) -> Fallible<()> {
+    let (ports, _) = ranked_ports(trial.system)?;
     let start = now();
-    observe(options, system, table, ("At rest", &ports), |_| {
-        options.wait("the end of --duration", || Ok(start.elapsed() >= options.duration))
-    })
+    let duration = trial.options.duration;
+    trial.observe("At rest", &ports, |_| wait("the end of --duration", || Ok(start.elapsed() >= duration)))
 }
 
-fn checkpoint(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
-    let (ports, _) = ranked_ports(system)?;
-    system.begin_checkpoint(options)?;
-    observe(options, system, table, ("Checkpoint", &ports), |system| system.await_checkpoints(options))
+fn checkpoint(trial: &mut Trial<'_>) -> Fallible<()> {
+    let (ports, _) = ranked_ports(trial.system)?;
+    trial.system.begin_checkpoint()?;
+    trial.observe("Checkpoint", &ports, |system| system.await_checkpoints())
 }
 
-fn replace(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
-    let (mut ports, victim) = ranked_ports(system)?;
+fn replace(trial: &mut Trial<'_>) -> Fallible<()> {
+    let (mut ports, victim) = ranked_ports(trial.system)?;
     // A single server stays, and gains a replica.
     ports.truncate((ports.len() - 1).max(1));
-    observe(options, system, table, ("Replacing a node", &ports), |system| system.replace(options, victim))?;
-    system.await_redundancy(options)
+    trial.observe("Replacing a node", &ports, |system| system.replace(victim))?;
+    trial.system.await_redundancy()
 }
 
-fn restart(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
-    let (mut ports, victim) = ranked_ports(system)?;
+fn restart(trial: &mut Trial<'_>) -> Fallible<()> {
+    let (mut ports, victim) = ranked_ports(trial.system)?;
     ports.pop();
-    system.prepare_restart(options, victim, false)?;
-    observe(options, system, table, ("Restart", &ports), |system| system.restart(options, victim))?;
-    system.await_redundancy(options)?;
-    expect_records(options, system)
+    trial.system.prepare_restart(victim, None)?;
+    trial.observe("Restart", &ports, |system| system.restart(victim))?;
+    trial.system.await_redundancy()?;
+    trial.expect_records()
 }
 
-fn longest_log(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
+fn longest_log(trial: &mut Trial<'_>) -> Fallible<()> {
     const ROW: &str = "Restart with the longest log: processor time";
-    let (_, victim) = ranked_ports(system)?;
-    let log = system.prepare_restart(options, victim, true)?;
-    system.restart(options, victim)?;
-    let used = lifetime_processor_time(system.pids()[victim])?.as_secs_f64();
-    let name = system.name();
-    table.add_and_print(ROW, &name, Unit::Seconds, used);
-    if let Some((other, baseline)) = table.medians(ROW).into_iter().find(|(column, _)| *column != name) {
-        table.add_and_print(
-            format!("{ROW}, to {other} after a rewrite"),
-            &name,
-            Unit::Ratio,
-            used / baseline,
-        );
+    let (_, victim) = ranked_ports(trial.system)?;
+    let log = trial.system.prepare_restart(victim, Some(trial.options.records()))?;
+    trial.system.restart(victim)?;
+    let used = lifetime_processor_time(trial.system.pids()[victim])?.as_secs_f64();
+    let name = trial.system.name();
+    trial.add(ROW, Unit::Seconds, used);
+    if let Some((other, baseline)) = trial.table.medians(ROW).into_iter().find(|(column, _)| *column != name)
+    {
+        trial.add(format!("{ROW}, to {other} after a rewrite"), Unit::Ratio, used / baseline);
     }
     if let Some(bytes) = log {
-        table.add_and_print("Restart with the longest log: log", &name, Unit::Megabytes, bytes as f64 / 1e6);
+        trial.add("Restart with the longest log: log", Unit::Megabytes, bytes as f64 / 1e6);
     }
-    system.await_redundancy(options)?;
-    expect_records(options, system)
+    trial.system.await_redundancy()?;
+    trial.expect_records()
 }
 
-fn backup(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
-    let (ports, _) = ranked_ports(system)?;
-    let dir = temp_dir_in(&options.dir)?;
-    observe(options, system, table, ("Backup", &ports), |system| {
-        system.backup(options, &dir.path().join("backup"))
-    })
+fn backup(trial: &mut Trial<'_>) -> Fallible<()> {
+    let (ports, _) = ranked_ports(trial.system)?;
+    let dir = temp_dir_in(&trial.options.common.dir)?;
+    trial.observe("Backup", &ports, |system| system.backup(&dir.path().join("backup")))
 }
 
-fn restore(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
-    let dir = temp_dir_in(&options.dir)?;
+fn restore(trial: &mut Trial<'_>) -> Fallible<()> {
+    let dir = temp_dir_in(&trial.options.common.dir)?;
     let file = dir.path().join("backup");
-    system.backup(options, &file)?;
-    system.discard()?;
-    observe(options, system, table, ("Restore", &[]), |system| system.restore(options, &file))?;
-    expect_records(options, system)
+    trial.system.backup(&file)?;
+    trial.system.discard()?;
+    trial.observe("Restore", &[], |system| system.restore(&file))?;
+    trial.expect_records()
 }
 
-fn flush(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -> Fallible<()> {
-    if expect_records(options, system).is_err() {
-        system.store(options.records())?;
-        system.await_checkpoints(options)?;
+fn flush(trial: &mut Trial<'_>) -> Fallible<()> {
+    if trial.expect_records().is_err() {
+        trial.system.store(trial.options.records())?;
+        trial.system.await_checkpoints()?;
     }
-    let mut connection = client::connect(system.fastest()?)?;
-    connection.set_read_timeout(Some(options.timeout))?;
+    let mut connection = client::connect(trial.system.fastest()?)?;
+    connection.set_read_timeout(Some(TIMEOUT))?;
     let mut time = |command: &redis::Cmd| {
         let start = now();
         command.exec(&mut connection).map(|()| start.elapsed())
@@ -154,8 +156,7 @@ fn flush(options: &Options, system: &mut dyn Maintenance, table: &mut Samples) -
     if left > 0 {
         return Err(format!("{left} keys are left after the flush").into());
     }
-    let name = system.name();
-    table.add_and_print("FLUSHDB ASYNC: time", &name, Unit::Micros, took.as_secs_f64() * 1e6);
-    table.add_and_print("FLUSHDB ASYNC: in SETs", &name, Unit::Ratio, took.div_duration_f64(sets[SETS / 2]));
+    trial.add("FLUSHDB ASYNC: time", Unit::Micros, took.as_secs_f64() * 1e6);
+    trial.add("FLUSHDB ASYNC: in SETs", Unit::Ratio, took.div_duration_f64(sets[SETS / 2]));
     Ok(())
 }

@@ -16,8 +16,8 @@ pub(crate) const KEY: usize = 16;
 const PIECE: usize = 4 << 10;
 
 /// Generates operations.
-pub(super) struct Source<'l> {
-    pub(super) load: &'l Load,
+pub(super) struct Source {
+    pub(super) load: Load,
     rng: Rng,
     pub(super) counter: u64,
     /// The current shared allocation.
@@ -26,8 +26,8 @@ pub(super) struct Source<'l> {
     usual: Bytes,
 }
 
-impl<'l> Source<'l> {
-    pub(super) fn new(load: &'l Load, rng: Rng) -> Self {
+impl Source {
+    pub(super) fn new(load: Load, rng: Rng) -> Self {
         // The value consists of digits, so that it can be incremented if it is short enough.
         Self { load, rng, counter: 0, piece: BytesMut::new(), usual: vec![b'1'; load.value].into() }
     }

@@ -167,7 +167,7 @@ impl Pair {
     /// Starts both systems, and lets a first quarter of items size their buffers.
     fn start(shape: Shape, variant: Variant, port: u16, options: &Options) -> Fallible<Self> {
         let valkey = Valkey::start(false, Setup::single(MEMORY, port))?;
-        let daemon = Daemons::start(variant, Setup::single(&options.variants.dir, port + 1))?;
+        let daemon = Daemons::start(variant, Setup::single(&options.common.dir, port + 1))?;
         let mut pair = Self { shape, daemon, valkey, base: [0.0; _] };
         let first = 0..pair.measured().start;
         pair.send(shape.fill(first))?;
@@ -224,10 +224,10 @@ fn add_mean(table: &mut Samples, ratios: &[f64]) {
 pub(super) fn measure(options: &Options, variant: Variant) -> Fallible<[Samples; 2]> {
     let mut new = Samples::new(format!("Bytes per item; {variant}"));
     let mut replaced = Samples::new(format!("After half of the elements were replaced; {variant}"));
-    runner::repeat(options.variants.runs, |_| {
+    runner::repeat(options.common.runs, |_| {
         let mut pairs = Vec::new();
         let mut ratios = Vec::new();
-        for (shape, port) in SHAPES.into_iter().zip((options.port..).step_by(2)) {
+        for (shape, port) in SHAPES.into_iter().zip((options.common.port..).step_by(2)) {
             eprintln!("{variant}: {}", shape.name);
             let pair = Pair::start(shape, variant, port, options)?;
             pair.send(shape.fill(pair.measured()))?;
@@ -237,7 +237,7 @@ pub(super) fn measure(options: &Options, variant: Variant) -> Fallible<[Samples;
             pairs.push(pair);
         }
         add_mean(&mut new, &ratios);
-        process::until(SETTLING, interrupt::is_requested);
+        process::until(SETTLING, || false);
         interrupt::check()?;
         let ratios: Result<Vec<f64>, _> = pairs.iter().map(|pair| pair.report(&mut replaced)).collect();
         add_mean(&mut replaced, &ratios?);

@@ -35,7 +35,7 @@ fn send(system: &dyn System, server: usize, requests: u64) -> Fallible<Measured>
 }
 
 fn compare(options: &Options, variant: Variant, table: &mut Samples) -> Fallible<()> {
-    let setup = |index| options.setup(&options.variants.dir, index, 2 * CLIENTS * VALUE_BYTES);
+    let setup = |index| options.setup(&options.common.dir, index, 2 * CLIENTS * VALUE_BYTES);
     let valkey = options.start(Product::Valkey { durable: variant.durable }, setup(0))?;
     let cluster = options.start(Product::Haystack(variant), setup(1))?;
     // The requests per second in each system's latest turn.
@@ -49,17 +49,17 @@ fn compare(options: &Options, variant: Variant, table: &mut Samples) -> Fallible
         let requests = ((*rate * seconds) as u64).clamp(CLIENTS, most);
         send(system, server, requests).inspect(|measured| *rate = measured.rate())
     };
-    runner::repeat(options.variants.runs, |_| {
-        let mut theirs = Measured::new(&valkey.name());
-        let mut ours = Measured::new("Three daemons");
+    runner::repeat(options.common.runs, |_| {
+        let mut theirs = Measured::new();
+        let mut ours = Measured::new();
         // Each daemon gets a turn, because the port of a partition's leader is faster than the others.
         for daemon in 0..HOSTS.into() {
             theirs.add(&turn(&*valkey, 0, &mut their_rate)?);
             ours.add(&turn(&*cluster, daemon, &mut our_rate)?);
         }
-        for measured in [&theirs, &ours] {
+        for (name, measured) in [(valkey.name().as_str(), &theirs), ("Three daemons", &ours)] {
             let megabytes = measured.rate() * VALUE_BYTES as f64 / 1e6;
-            table.add(variant, format!("{}, per second", measured.name), Unit::Megabytes, megabytes);
+            table.add(variant, format!("{name}, per second"), Unit::Megabytes, megabytes);
         }
         table.add(variant, "Ratio", Unit::Ratio, ours.rate() / theirs.rate());
         Ok(())

@@ -11,7 +11,7 @@ use crate::keys::VALUE;
 use crate::samples::{Samples, Unit};
 use crate::system::{Product, System, thread_usage};
 use crate::variants::{Partitions, Variant, select};
-use crate::workloads::{self, WORKING_SET, WORKLOADS, Workload};
+use crate::workloads::{WORKING_SET, WORKLOADS, Workload};
 use crate::{Fallible, interrupt, runner};
 
 pub(super) const NAME: &str = "costs";
@@ -71,22 +71,15 @@ const RATIOS: [(&str, Ratio); 13] = [
     ("ttl", ("Pipelined SET", Work::Row("set-records"), Contrast::NoTtl)),
 ];
 
-/// The workloads whose names no ratio has. Each is compared with Valkey.
-fn further_ratios() -> impl Iterator<Item = (&'static str, Ratio)> {
-    let names = workloads::names().into_iter().filter(|name| RATIOS.iter().all(|(taken, _)| taken != name));
-    names.map(|name| (name, (name, Work::Row(name), Contrast::Valkey)))
-}
-
 /// The values of `--ratios`.
 pub(super) fn ratio_names() -> Vec<&'static str> {
-    RATIOS.into_iter().chain(further_ratios()).map(|(name, _)| name).collect()
+    RATIOS.map(|(name, _)| name).into()
 }
 
 /// Measures every selected variant, one storage mode at a time. A ratio that fails does not stop the others.
 pub(super) fn run(options: &Options, table: &mut Samples) -> Fallible<()> {
-    let further = further_ratios().filter(|_| !options.ratios.is_empty());
-    let ratios = select(&Vec::from_iter(RATIOS.into_iter().chain(further)), &options.ratios);
-    let runs = options.variants.runs;
+    let ratios = select(&RATIOS, &options.ratios);
+    let runs = options.common.runs;
     let per_call: u64 = ratios.iter().map(|(_, work, _)| work.added_bytes(options.duration)).sum();
     let added = TOOL_BYTES + per_call * u64::from(runs.get()) * u64::from(HOSTS);
     let mut result = Ok(());
@@ -98,12 +91,8 @@ pub(super) fn run(options: &Options, table: &mut Samples) -> Fallible<()> {
                 let cost = |system: Rc<dyn System>| {
                     work.cost(options, &*system, contrast == Contrast::OneBusiestThread)
                 };
-                table.add_and_print(
-                    format!("{title}{ending}"),
-                    variant,
-                    Unit::Ratio,
-                    cost(subject)? / cost(baseline)?,
-                );
+                let ratio = cost(subject)? / cost(baseline)?;
+                table.add_and_print(format!("{title}{ending}"), variant, Unit::Ratio, ratio);
                 Ok(())
             });
             interrupt::check()?;
@@ -148,9 +137,9 @@ impl Work {
                         load.run(Length::Operations(operations))?.without_errors().map(drop)
                     })?
                 }
-                Self::BullMq => thread_usage(system, || {
-                    queues::rates(address, options.database, options.duration / 2).map(drop)
-                })?,
+                Self::BullMq => {
+                    thread_usage(system, || queues::rates(address, options.duration / 2).map(drop))?
+                }
             };
             sum += if is_busiest_only {
                 threads.into_iter().max().unwrap_or_default()
@@ -227,7 +216,7 @@ impl Pool<'_> {
         if let Some((_, system)) = self.systems.iter().find(|(known, _)| *known == side) {
             return Ok(Rc::clone(system));
         }
-        let mut setup = self.options.setup(&self.options.variants.dir, self.systems.len(), self.added);
+        let mut setup = self.options.setup(&self.options.common.dir, self.systems.len(), self.added);
         setup.settings.extend(side.threads.map(|count| format!("resp_threads = {count}\n")));
         let system = Rc::<dyn System>::from(side.product.start(setup)?);
         system.store(Records { keys: side.keys, value: VALUE })?;
@@ -239,6 +228,7 @@ impl Pool<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::workloads;
 
     #[test]
     fn every_row_that_a_ratio_names_exists() {

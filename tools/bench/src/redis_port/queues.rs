@@ -1,13 +1,10 @@
 //! Runs BullMQ with `tools/bench/queue`.
 
 use std::net::SocketAddr;
-use std::process::Command;
 use std::time::Duration;
 
-use haystack_launcher::text;
-
 use super::CLIENTS;
-use crate::Fallible;
+use crate::{Fallible, process};
 
 const PROGRAM: &str = "tools/bench/queue";
 /// An upper bound on the bytes that a finished job leaves in a store.
@@ -25,12 +22,10 @@ pub(super) fn added_bytes(duration: Duration) -> u64 {
 }
 
 /// The numbers of jobs enqueued and processed per second.
-pub(super) fn rates(server: SocketAddr, database: u8, duration: Duration) -> Fallible<[f64; 2]> {
-    let arguments = format!("bullmq redis://{server}/{database} {} {CLIENTS}", jobs(duration));
-    let output = Command::new(PROGRAM).args(arguments.split(' ')).output();
-    let output = output.map_err(|error| format!("{PROGRAM}: {error}; run this in the repository's root"))?;
-    let line = text(&output.stdout);
-    eprintln!("{arguments}: {}", line.trim());
+pub(super) fn rates(server: SocketAddr, duration: Duration) -> Fallible<[f64; 2]> {
+    let command = format!("{PROGRAM} bullmq redis://{server}/0 {} {CLIENTS}", jobs(duration));
+    let line = process::run(&Vec::from_iter(command.split(' ')), "", "run this in the repository's root")?;
+    eprintln!("{command}: {}", line.trim());
     let rates: Vec<f64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-    Ok(rates.try_into().map_err(|_| format!("{PROGRAM} {arguments}: {}", text(&output.stderr)))?)
+    Ok(rates.try_into().map_err(|_| format!("{command} did not print two rates"))?)
 }

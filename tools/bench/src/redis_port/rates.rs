@@ -9,12 +9,12 @@ use haystack_wire::rng::Rng;
 
 use super::{CLIENTS, Options, load, queues, tool};
 use crate::Fallible;
-use crate::client::{self, Encoder};
+use crate::client;
 use crate::closed_loop::Length;
 use crate::keys::VALUE;
 use crate::report::Measured;
 use crate::runner::{self, Turn};
-use crate::samples::{Ratios, Samples, Unit};
+use crate::samples::{Samples, Unit};
 use crate::system::{MEMORY, Product, System, led_partitions, partitions};
 use crate::workloads::{Driver, Workload};
 
@@ -36,28 +36,27 @@ const BURST: u64 = 80 * CLIENTS as u64;
 
 /// Starts Valkey and every selected variant, and returns the tables.
 pub(super) fn run(options: &Options, workloads: &[&Workload]) -> Fallible<String> {
-    let Options { variants, duration, .. } = options;
+    let Options { variants, common, duration, .. } = options;
     let has_strings = workloads.iter().any(|workload| matches!(workload.driver, Driver::Strings(_)));
     let added_by = |workload: &&Workload| match workload.driver {
         // With the warm-up of each turn, a measurement takes less than twice its duration.
-        Driver::Own => workload.added_bytes(*duration * 2 * variants.runs.get()),
+        Driver::Own => workload.added_bytes(*duration * 2 * common.runs.get()),
         Driver::Strings(_) => 0,
         Driver::Hashes => DATA_BYTES,
-        Driver::BullMq => queues::added_bytes(*duration) * u64::from(variants.runs.get()),
+        Driver::BullMq => queues::added_bytes(*duration) * u64::from(common.runs.get()),
     };
     let added = workloads.iter().map(added_by).sum::<u64>() + if has_strings { DATA_BYTES } else { 0 };
     let valkey = (Product::Valkey { durable: false }, Path::new(MEMORY));
     let clusters =
-        variants.all().into_iter().map(|variant| (Product::Haystack(variant), variants.dir.as_path()));
+        variants.all().into_iter().map(|variant| (Product::Haystack(variant), common.dir.as_path()));
     let start = |(index, (product, dir))| options.start(product, options.setup(dir, index, added));
     let systems = once(valkey).chain(clusters).enumerate().map(start).collect::<Fallible<Vec<_>>>()?;
 
-    let mut jobs =
-        Samples::comparing(format!("Jobs per second, database {}", options.database), Ratios::Instead);
+    let mut jobs = Samples::new("Jobs per second, database 0");
     if workloads.iter().any(|workload| workload.driver == Driver::BullMq) {
         // The library starts too slowly for short turns, so each run uses the next daemon of a cluster.
-        runner::compare(variants.runs, &systems, |run, system| {
-            let rates = queues::rates(system.enter(run as usize)?, options.database, *duration)?;
+        runner::compare(common.runs, &systems, |run, system| {
+            let rates = queues::rates(system.enter(run as usize)?, *duration)?;
             for (phase, rate) in ["enqueued", "processed"].into_iter().zip(rates) {
                 jobs.compare(
                     format!("bullmq, concurrency {CLIENTS}, {phase}"),
@@ -73,98 +72,65 @@ pub(super) fn run(options: &Options, workloads: &[&Workload]) -> Fallible<String
         // Without all the keys, a slower system would hold fewer, and would answer more reads with a cheap miss.
         systems.iter().try_for_each(|system| store_shuffled(system.fastest()?, "SET", 1, KEYS))?;
     }
-    let mut comparison = Comparison {
-        options,
-        systems: &systems,
-        means: Samples::comparing("Mean of the three daemons", Ratios::Instead),
-        roles: Samples::new("By the daemon's role"),
-        sizes: Samples::new("Relative to the small collection"),
-    };
-    workloads.iter().try_for_each(|workload| comparison.add(workload))?;
-    Ok(format!("{}{}{}{jobs}", comparison.means, comparison.roles, comparison.sizes))
-}
-
-struct Comparison<'a> {
-    options: &'a Options,
-    /// Valkey is first.
-    systems: &'a [Box<dyn System>],
-    means: Samples,
-    roles: Samples,
-    sizes: Samples,
-}
-
-impl<'a> Comparison<'a> {
-    fn add(&mut self, workload: &'a Workload) -> Fallible<()> {
-        let depth = workload.depth as u64;
-        match workload.driver {
-            Driver::Own => self.measure(std::slice::from_ref(&workload.name), |_, system, server| {
-                Ok(own_turn(system, workload, server))
-            }),
-            Driver::Strings(test) => {
-                let row = format!("{test}, `-c {CLIENTS} -P {depth}`");
-                self.measure(&[row], |_, system, server| Ok(strings_turn(system.enter(server)?, test, depth)))
-            }
-            Driver::Hashes => {
-                let rows = HASH_SIZES.map(|size| format!("HSET, {size} elements"));
-                self.measure(&rows, |row, system, server| hash_turn(system.enter(server)?, HASH_SIZES[row]))
-            }
-            // It has been measured before the other workloads' data was stored.
-            Driver::BullMq => Ok(()),
-        }
+    let mut tables =
+        ["Mean of the three daemons", "By the daemon's role", "Relative to the small collection"]
+            .map(Samples::new);
+    for workload in workloads.iter().filter(|workload| workload.driver != Driver::BullMq) {
+        measure(options, &systems, workload, &mut tables)?;
     }
+    Ok(tables.iter().chain([&jobs]).map(Samples::to_string).collect())
+}
 
-    /// Measures one workload on all servers in alternating turns. `rows` has a title for each size of the data, smallest
-    /// first. `prepare` returns the turn for a row's index, a system and one of its servers.
-    fn measure(
-        &mut self,
-        rows: &[String],
-        prepare: impl Fn(usize, &'a dyn System, usize) -> Fallible<Turn<'a>>,
-    ) -> Fallible<()> {
-        let systems = self.systems;
-        let mut turns = Vec::new();
-        for (row, system) in
-            (0..rows.len()).flat_map(|row| systems.iter().map(move |system| (row, &**system)))
-        {
-            turns.push(
-                (0..system.addresses().len())
-                    .map(|server| prepare(row, system, server))
-                    .collect::<Fallible<_>>()?,
-            );
-        }
-        let leaders = || systems.iter().map(|system| sole_leader(&**system)).collect::<Fallible<Vec<_>>>();
-        runner::repeat(self.options.variants.runs, |run| {
-            let before = leaders()?;
-            let all = runner::alternate(&mut turns, run, self.options.duration)?;
-            let after = leaders()?;
-            for (row, rates) in rows.iter().zip(all.chunks(systems.len())) {
-                let baseline = mean(&rates[0]);
-                for (index, (system, rates)) in systems.iter().zip(rates).enumerate() {
-                    let name = system.name();
-                    eprintln!("{name}: {row}: {rates:.0?} per second");
-                    self.means.compare(row, &name, Unit::Rate, mean(rates));
-                    if let Some(leader) = before[index].filter(|_| before[index] == after[index]) {
-                        let mut followers = rates.clone();
-                        self.roles.add(
-                            row,
-                            format!("{name}: leader"),
-                            Unit::Ratio,
-                            followers.remove(leader) / baseline,
-                        );
-                        self.roles.add(
-                            row,
-                            format!("{name}: follower"),
-                            Unit::Ratio,
-                            mean(&followers) / baseline,
-                        );
-                    }
-                    if *row != rows[0] {
-                        self.sizes.add(row, &name, Unit::Ratio, mean(rates) / mean(&all[index]));
-                    }
+/// Measures one workload on all servers in alternating turns. Valkey is the first system.
+fn measure(
+    options: &Options,
+    systems: &[Box<dyn System>],
+    workload: &Workload,
+    [means, roles, sizes]: &mut [Samples; 3],
+) -> Fallible<()> {
+    // A title for each size of the data, smallest first.
+    let rows = match workload.driver {
+        Driver::Strings(test) => vec![format!("{test}, `-c {CLIENTS} -P {}`", workload.depth)],
+        Driver::Hashes => HASH_SIZES.map(|size| format!("HSET, {size} elements")).into(),
+        _ => vec![workload.name.clone()],
+    };
+    let mut turns = Vec::new();
+    for (row, system) in (0..rows.len()).flat_map(|row| systems.iter().map(move |system| (row, &**system))) {
+        let prepare = |server| match workload.driver {
+            Driver::Strings(test) => Ok(strings_turn(system.enter(server)?, test, workload.depth as u64)),
+            Driver::Hashes => hash_turn(system.enter(server)?, HASH_SIZES[row]),
+            _ => Ok(own_turn(system, workload, server)),
+        };
+        turns.push((0..system.addresses().len()).map(prepare).collect::<Fallible<_>>()?);
+    }
+    let leaders = || systems.iter().map(|system| sole_leader(&**system)).collect::<Fallible<Vec<_>>>();
+    runner::repeat(options.common.runs, |run| {
+        let before = leaders()?;
+        let all = runner::alternate(&mut turns, run, options.duration)?;
+        let after = leaders()?;
+        for (row, rates) in rows.iter().zip(all.chunks(systems.len())) {
+            let baseline = mean(&rates[0]);
+            for (index, (system, rates)) in systems.iter().zip(rates).enumerate() {
+                let name = system.name();
+                eprintln!("{name}: {row}: {rates:.0?} per second");
+                means.compare(row, &name, Unit::Rate, mean(rates));
+                if let Some(leader) = before[index].filter(|_| before[index] == after[index]) {
+                    let mut followers = rates.clone();
+                    roles.add(
+                        row,
+                        format!("{name}: leader"),
+                        Unit::Ratio,
+                        followers.remove(leader) / baseline,
+                    );
+                    roles.add(row, format!("{name}: follower"), Unit::Ratio, mean(&followers) / baseline);
+                }
+                if *row != rows[0] {
+                    sizes.add(row, &name, Unit::Ratio, mean(rates) / mean(&all[index]));
                 }
             }
-            Ok(())
-        })
-    }
+        }
+        Ok(())
+    })
 }
 
 fn mean(rates: &[f64]) -> f64 {
@@ -182,7 +148,7 @@ fn own_turn<'a>(system: &'a dyn System, workload: &'a Workload, server: usize) -
     let mut backlog = 0;
     Box::new(move |took| {
         let rate = load.with_backlog(&mut backlog, |_| load.run(Length::Time(took)))?.without_errors()?;
-        Ok(Measured { done: (rate * took.as_secs_f64()).round() as u64, took, ..Measured::new("") })
+        Ok(Measured { done: (rate * took.as_secs_f64()).round() as u64, took, ..Measured::new() })
     })
 }
 
@@ -207,7 +173,7 @@ fn hash_turn(server: SocketAddr, size: u64) -> Fallible<Turn<'static>> {
         store_shuffled(server, &format!("HSET {key}"), BATCH, size)?;
     }
     Ok(Box::new(move |duration| {
-        let mut sum = Measured::new("");
+        let mut sum = Measured::new();
         while sum.took < duration {
             sum.add(&tool::measure(server, BURST, &arguments)?);
         }
@@ -221,13 +187,7 @@ fn hash_turn(server: SocketAddr, size: u64) -> Fallible<Turn<'static>> {
 fn store_shuffled(server: SocketAddr, command: &str, pairs: usize, count: u64) -> Fallible<()> {
     let mut numbers = Vec::from_iter(0..count);
     Rng::from_u64(0).shuffle(&mut numbers);
-    let mut encoder = Encoder::new();
     let pair = |number: &u64| format!(" key:{number:012} <value>");
-    let batch = |numbers: &[u64]| {
-        let commands = numbers
-            .chunks(pairs)
-            .map(|numbers| command.to_owned() + &String::from_iter(numbers.iter().map(pair)));
-        encoder.pipeline(&Vec::from_iter(commands).join("; "), 1)
-    };
-    client::send_all(&[server], 1, numbers.chunks(BATCH).map(batch))
+    let template = |numbers: &[u64]| command.to_owned() + &String::from_iter(numbers.iter().map(pair));
+    client::send_templates(server, 1, BATCH / pairs, numbers.chunks(pairs).map(template))
 }

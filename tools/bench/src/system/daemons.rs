@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::Duration;
@@ -16,11 +17,9 @@ use super::{Setup, System};
 use crate::Fallible;
 use crate::hosts::{HOSTS, Hosts};
 use crate::load::numbered;
-use crate::process::{POLL_INTERVAL, pause, program_in, temp_dir_in, wait_for};
+use crate::process::{TIMEOUT, pause, program_in, repeat, temp_dir_in, wait};
 use crate::variants::Variant;
 
-/// The longest wait for a cluster to start, or to come to rest.
-const TIMEOUT: Duration = Duration::from_secs(300);
 /// The timeout of one attempt to read every partition. Each attempt opens a new connection, so that the client's
 /// backoff does not delay the start.
 const ATTEMPT: Duration = Duration::from_millis(100);
@@ -44,24 +43,21 @@ pub(crate) struct Daemons {
 impl Daemons {
     /// Bootstraps a cluster, and returns once every partition and every Redis port has served a read.
     pub(crate) fn start(variant: Variant, setup: Setup) -> Fallible<Self> {
-        Self::start_wrapped(variant, setup, |_| Vec::new())
-    }
-
-    /// Like [`Self::start`]. Each daemon is the last arguments of the command that `wrapper` returns for its state directory.
-    pub(crate) fn start_wrapped(
-        variant: Variant,
-        setup: Setup,
-        wrapper: impl Fn(&Path) -> Vec<String>,
-    ) -> Fallible<Self> {
         let mut daemons = Self::configure(variant, setup)?;
         for (name, daemon) in daemons.names.iter().zip(0..) {
-            let words =
-                [daemons.setup.hosts.wrapper(daemon), wrapper(&daemons.cluster.state_dir(name))].concat();
+            let mut words = daemons.setup.hosts.wrapper(daemon);
+            words.extend(
+                daemons
+                    .setup
+                    .disk_mib
+                    .into_iter()
+                    .flat_map(|mib| on_new_disk(&daemons.cluster.state_dir(name), mib)),
+            );
             daemons.cluster.wrap(name, &Vec::from_iter(words.iter().map(String::as_str)));
             daemons.cluster.start(name);
         }
         let options = daemons.cluster.client().timeout(ATTEMPT);
-        wait_for("the cluster to start", TIMEOUT, POLL_INTERVAL, || {
+        wait("the cluster to start", || {
             daemons.check().map(|()| reads_all(&options) && daemons.serves_redis())
         })?;
         Ok(daemons)
@@ -177,7 +173,8 @@ impl Daemons {
     pub(crate) fn ctl(&self, args: &[&str]) -> Fallible<Output> {
         // Report a missing program as an error, since the launcher would panic.
         program_in(None, "haystackctl")?;
-        let output = self.cluster.ctl(args);
+        let timeout = format!("--timeout={}", TIMEOUT.as_secs());
+        let output = self.cluster.ctl(&[&[&*timeout], args].concat());
         if !output.status.success() {
             let said = text(&output.stdout) + &text(&output.stderr);
             return Err(format!("haystackctl {}: {}: {said}", args.join(" "), output.status).into());
@@ -240,7 +237,7 @@ impl System for Daemons {
             counter(&all, "cluster.feature_level") == counter(&all, "node.feature_level_max")
                 && counter(&all, "storage.checkpointing") == 0
         };
-        wait_for("the cluster to come to rest", TIMEOUT, Duration::ZERO, || {
+        repeat("the cluster to come to rest", Duration::ZERO, || {
             pause(REST_POLL_INTERVAL);
             Ok(observe().is_ok_and(rests))
         })
@@ -255,6 +252,15 @@ impl Drop for Daemons {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// The words that mount a new disk on `state_dir`, and then run a further command.
+fn on_new_disk(state_dir: &Path, mib: NonZeroU32) -> [String; 6] {
+    let script = format!(
+        r#"truncate -s {mib}M "$0.img"; mkfs.ext4 -q -m 0 -b 4096 -T largefile "$0.img"; mkdir -p "$0"
+        mount -o loop "$0.img" "$0"; rm "$0.img"; chmod 700 "$0"; exec "$@""#
+    );
+    ["unshare", "--mount", "sh", "-ec", &script, &state_dir.to_string_lossy()].map(str::to_owned)
 }
 
 /// A daemon's Redis port. Each zone has a loopback interface of its own, so all zones use the same numbers.

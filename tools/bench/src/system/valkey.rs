@@ -12,10 +12,10 @@ use redis::cmd;
 use tempfile::TempDir;
 
 use super::{Setup, System};
-use crate::process::{POLL_INTERVAL, Process, installed, temp_dir_in, wait_for};
+use crate::process::{Process, installed, temp_dir_in, wait};
 use crate::{Fallible, client};
 
-/// The timeout of the start, and of the replicas' catching up.
+/// The timeout of the replicas' catching up.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The order of the fields ends the processes before their directory is removed.
@@ -44,9 +44,7 @@ impl Valkey {
         let dir = temp_dir_in(&setup.dir)?;
         let mut valkey = Self { name, program, setup, port, processes: Vec::new(), dir };
         (0..valkey.setup.servers).try_for_each(|_| valkey.add_server(durable))?;
-        wait_for(&format!("{product} on port {port}"), TIMEOUT, POLL_INTERVAL, || {
-            valkey.check().map(|()| valkey.await_rest().is_ok())
-        })?;
+        wait(&format!("{product} on port {port}"), || valkey.check().map(|()| valkey.await_rest().is_ok()))?;
         Ok(valkey)
     }
 
@@ -84,13 +82,13 @@ impl Valkey {
 
     /// Kills all servers, and keeps their files.
     pub(crate) fn kill(&mut self) {
-        self.processes.drain(..).for_each(Process::kill);
+        self.processes.clear();
     }
 
     /// Kills the replicas, and deletes their files.
     pub(crate) fn remove_replicas(&mut self) -> Fallible<()> {
         for (process, server) in self.processes.split_off(1).into_iter().zip(1..) {
-            process.kill();
+            drop(process);
             fs::remove_dir_all(self.dir(server))?;
         }
         Ok(())
@@ -115,7 +113,7 @@ impl System for Valkey {
     }
 
     fn check(&mut self) -> Fallible<()> {
-        if self.processes.iter_mut().any(Process::has_ended) {
+        if self.processes.iter_mut().any(|process| !matches!(process.0.try_wait(), Ok(None))) {
             return Err(format!("{} has exited; are the ports from {} on free?", self.name, self.port).into());
         }
         Ok(())

@@ -2,20 +2,13 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use crate::Fallible;
 use crate::closed_loop::{Load, Outcome};
 use crate::hosts::{HOSTS, Hosts};
-use crate::process::Process;
-
-const SETUP: &str = ". tests/clients/setup.sh >&2";
-
-pub(super) fn install() -> Fallible<()> {
-    let is_installed = Command::new("bash").args(["-ec", SETUP]).status()?.success();
-    Ok(is_installed.then_some(()).ok_or("cannot install BullMQ; run this in the repository's root")?)
-}
+use crate::process::{LIBRARIES, Process};
 
 #[derive(Default)]
 pub(super) struct BullMq(Vec<Process>);
@@ -25,9 +18,9 @@ impl BullMq {
     pub(super) fn run(&mut self, load: &Load<'_>, backlog: u64, duration: Duration) -> Fallible<Outcome> {
         // An error drops the processes, since their answers may then be out of step.
         let mut workers = std::mem::take(&mut self.0);
-        for zone in workers.len() as u16..HOSTS.min(load.clients) {
+        for zone in workers.len() as u16..HOSTS {
             let mut command = Hosts::Zones.command(zone, Path::new("bash"));
-            command.args(["-ec", &format!("{SETUP}; exec node tests/clients/apps/bullmq_zone.js")]);
+            command.args(["-ec", &format!("{LIBRARIES}; exec node tests/clients/apps/bullmq_zone.js")]);
             workers.push(Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?));
         }
         // The address is the same in every zone.

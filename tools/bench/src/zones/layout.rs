@@ -3,9 +3,8 @@
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::str::FromStr;
-use std::time::Duration;
 
 use haystack_client::Status;
 use haystack_launcher::json;
@@ -13,14 +12,13 @@ use haystack_launcher::json;
 use crate::Fallible;
 use crate::fill::Fill;
 use crate::hosts::{HOSTS, Hosts, SCRATCH};
-use crate::process::{POLL_INTERVAL, wait_for};
+use crate::process::wait;
 use crate::system::{Daemons, Setup, System, Valkey, partitions};
-use crate::variants::{Partitions, Variant};
+use crate::variants::Variant;
 
 const FIRST_PORT: u16 = 7000;
 /// Ports per layout.
 const PORTS: u16 = 10;
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The distance of the third zone, in a system whose first zone has the clients and is preferred.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,13 +30,12 @@ pub(super) enum Sites {
 pub(super) struct Layout {
     pub(super) name: String,
     /// `None` for Valkey.
-    partitions: Option<Partitions>,
+    variant: Option<Variant>,
     servers: u16,
     has_leases: bool,
     pub(super) sites: Option<Sites>,
     /// The classes of keyspace notifications, and whether a client subscribes to them.
     events: Option<(String, bool)>,
-    binaries: Option<&'static Path>,
 }
 
 impl FromStr for Layout {
@@ -63,13 +60,14 @@ impl FromStr for Layout {
             _ => return Err("expected 1, 3 or 6 daemons after the `x`"),
         };
         let partitions = (size != "valkey").then(|| partitions.parse()).transpose()?;
-        Ok(Self { name: name.to_owned(), partitions, servers, has_leases, sites, events, binaries })
+        let variant = partitions.map(|partitions| Variant { partitions, durable: true, binaries });
+        Ok(Self { name: name.to_owned(), variant, servers, has_leases, sites, events })
     }
 }
 
 impl Layout {
     pub(super) const fn is_valkey(&self) -> bool {
-        self.partitions.is_none()
+        self.variant.is_none()
     }
 
     /// The ports for which the third zone is far away, if this is the layout number `index`.
@@ -78,8 +76,8 @@ impl Layout {
         first..first + if self.sites == Some(Sites::Far) { PORTS } else { 0 }
     }
 
-    /// Starts the layout number `index`, fills it, and only then enables keyspace notifications. Its two storage modes
-    /// have different ports, so that both can run.
+    /// Starts the layout number `index`, fills it, and only then enables keyspace notifications. Daemons are always
+    /// durable. Valkey's two storage modes have different ports, so that both can run.
     pub(super) fn start(
         &self,
         index: u16,
@@ -89,10 +87,9 @@ impl Layout {
     ) -> Fallible<Box<dyn System>> {
         let port = FIRST_PORT + index * PORTS + if durable { 0 } else { HOSTS };
         let setup = Setup { hosts: Hosts::Zones, servers: self.servers, ..Setup::new(SCRATCH, port) };
-        let system: Box<dyn System> = match self.partitions {
+        let system: Box<dyn System> = match self.variant {
             None => Box::new(Valkey::start(durable, setup)?),
-            Some(partitions) => {
-                let variant = Variant { partitions, durable, binaries: self.binaries };
+            Some(variant) => {
                 let daemons = Daemons::start(variant, setup.with_memory_limit(limit_mib))?;
                 self.configure(&daemons)?;
                 Box::new(daemons)
@@ -104,10 +101,7 @@ impl Layout {
     }
 
     fn configure(&self, daemons: &Daemons) -> Fallible<()> {
-        let ctl = |command: &str| {
-            let line = format!("--timeout {} {command}", TIMEOUT.as_secs());
-            daemons.ctl(&Vec::from_iter(line.split(' ')))
-        };
+        let ctl = |command: &str| daemons.ctl(&Vec::from_iter(command.split(' ')));
         ctl("wait --ready")?;
         if self.servers > 1 {
             ctl("rolling-check --wait")?;
@@ -121,7 +115,7 @@ impl Layout {
                     .as_array()
                     .is_some_and(|nodes| nodes.iter().all(|node| node["zone"] == "z0" || node["leads"] == 0))
             };
-            wait_for("the leaders to move to the preferred zone", TIMEOUT, POLL_INTERVAL, || {
+            wait("the leaders to move to the preferred zone", || {
                 Ok(ctl("--json status").is_ok_and(has_moved))
             })?;
         }
