@@ -177,10 +177,10 @@ fn plan(map: &PartitionMap, latch: u64, scopes: &[Scope], keys: Vec<Bytes>) -> V
     requests.collect()
 }
 
-/// The log position in an answer. `None` if the latch has ended, or the partition has split.
+/// The log position in the answer to a request for scopes, or to a probe. `None` if the latch has ended, or the partition has split.
 fn position(outcome: Outcome) -> Result<Option<LogIndex>, Failure> {
     match outcome {
-        Ok(Answer::Response(Response::Held(at))) => Ok(Some(at)),
+        Ok(Answer::Response(Response::Held(at) | Response::Observed { at, .. })) => Ok(Some(at)),
         Ok(Answer::Response(Response::Ended)) | Err(Failure::Split) => Ok(None),
         Ok(_) => Err(Failure::unexpected()),
         Err(failure) => Err(failure),
