@@ -3,7 +3,7 @@
 mod answers;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -114,6 +114,8 @@ pub(crate) struct Actor {
     pub(crate) active: bool,
     /// If set, no operation times out before this time.
     pub(crate) deadline: Option<u64>,
+    /// Completions that are yet to be checked.
+    pub(crate) completed: VecDeque<Completion>,
     /// The requests that a schedule has submitted, with their outcomes.
     pub(crate) scripted: BTreeMap<OpId, Option<Result<Answer, Error>>>,
 }
@@ -151,6 +153,7 @@ impl Actor {
             tasks: Vec::new(),
             active: true,
             deadline: None,
+            completed: VecDeque::new(),
             scripted: BTreeMap::new(),
         }
     }
@@ -336,18 +339,25 @@ impl Actor {
         self.workers[at].waits = Waits::Until(now + self.dice.wait(self.load.think));
     }
 
+    /// Hands the workload tasks their completions, and keeps all others in [`Self::completed`].
+    pub(crate) fn collect(&mut self, who: &str, references: &mut ReferenceLogs) -> Check {
+        while let Some(completion) = self.core.poll_completion() {
+            self.completed.extend(match &mut self.user {
+                Some(user) => user.handle_completion(who, references, completion)?,
+                None => Some(completion),
+            });
+        }
+        Ok(())
+    }
+
     /// Checks and records the operations that have completed.
     pub(crate) fn end(&mut self, who: &str, now: u64, clock: Clock, record: &mut Record) -> Check {
-        while let Some(completion) = self.core.poll_completion() {
+        self.collect(who, &mut record.references)?;
+        while let Some(completion) = self.completed.pop_front() {
             if let Some(outcome @ None) = self.scripted.get_mut(&completion.op) {
                 *outcome = Some(completion.outcome);
                 continue;
             }
-            let completion = match &mut self.user {
-                Some(user) => user.handle_completion(who, &mut record.references, completion)?,
-                None => Some(completion),
-            };
-            let Some(completion) = completion else { continue };
             let Some(at) = self.workers.iter().position(|worker| worker.waits.is_for(completion.op)) else {
                 ensure!(false, Integrity, "{who} got an unexpected or duplicate answer");
                 return Ok(());

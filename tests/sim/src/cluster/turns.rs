@@ -212,13 +212,13 @@ fn user_turn(world: &mut World, at: usize, actor: &mut Actor) -> Check {
     let mut round_trips = 0;
     for round in 0.. {
         ensure!(round < ROUNDS_MAX, Live, "{} submits requests that fail at once, without pause", host.name);
+        // A request can also complete while it is submitted.
+        actor.collect(&host.name, &mut world.record.references)?;
         let Some(user) = &mut actor.user else { return Ok(()) };
         if !user.run_next((now, host.clock), actor.active, &mut actor.core)? {
             break;
         }
         round_trips = round_trips.max(std::mem::take(&mut user.begun_round_trips));
-        // A request can complete while it is submitted.
-        actor.end(&host.name, now, host.clock, &mut world.record)?;
     }
     if round_trips > 0 && world.dice.chance(mix.interrupts) {
         let delay = world.scenario.network.link_delay.1.as_nanos() as u64;

@@ -199,8 +199,7 @@ pub(crate) fn ask(
     sim.world.schedule_turn(at);
     while sim.world.now() <= now + TIMEOUT + SECONDS {
         sim.pass(STEP)?;
-        let Some(core) = sim.world.hosts[at].client_mut() else { continue };
-        while let Some(completion) = core.poll_completion() {
+        while let Some(completion) = sim.world.hosts[at].poll_completion() {
             if Some(completion.op) == asked {
                 return Ok(completion);
             }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::rc::Rc;
 
-use haystack_client::core::Client;
+use haystack_client::core::{Client, Completion};
 use haystack_wire::Instant;
 
 use super::daemon::Daemon;
@@ -200,6 +200,12 @@ impl Host {
             Process::Gateway(driver) => Some(driver.threads.gateway(0).client()),
             Process::None | Process::Daemon(_) => None,
         }
+    }
+
+    /// Takes a completion of the host's client that nothing has checked.
+    pub(crate) fn poll_completion(&mut self) -> Option<Completion> {
+        let collected = self.actor_mut().and_then(|actor| actor.completed.pop_front());
+        collected.or_else(|| self.client_mut()?.poll_completion())
     }
 
     /// Whether the host runs a client or a gateway.
