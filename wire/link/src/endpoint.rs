@@ -190,8 +190,8 @@ impl Endpoint {
 
     /// The highest feature level that both ends have announced, while the link is established.
     pub fn common_level(&self, link: LinkId) -> Option<u32> {
-        let remote = self.link(link)?.path.as_deref()?.agreed.levels?;
-        Some(remote.latest.min(self.config.limits.levels?.latest))
+        let remote = self.link(link)?.path.as_deref()?.agreed.level?;
+        Some(remote.get().min(self.config.limits.levels?.latest))
     }
 
     /// What is known about the other end.

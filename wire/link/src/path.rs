@@ -1,6 +1,7 @@
 //! One association: keys, connection ids, packet numbers, and what is known of the path.
 
 use core::fmt;
+use core::num::NonZeroU32;
 use std::net::SocketAddr;
 
 use haystack_base::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use super::mtu::Mtu;
 use super::recv::Received;
 use super::rtt::{ACK_HOLD, LAZY_ACK_HOLD, Rtt};
 use super::stats::LinkStats;
-use crate::datagram::{ConnectionId, Levels};
+use crate::datagram::ConnectionId;
 use crate::keys::{KeyId, ResetToken};
 use crate::seal::Sealer;
 
@@ -66,8 +67,8 @@ pub(super) struct Agreed {
     pub(super) tx: Sealer,
     pub(super) rx: Sealer,
     pub(super) reset_token: Option<ResetToken>,
-    /// The feature levels that the remote has announced.
-    pub(super) levels: Option<Levels>,
+    /// The highest feature level that the remote has announced.
+    pub(super) level: Option<NonZeroU32>,
 }
 
 /// An association and the state of its path.
