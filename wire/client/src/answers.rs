@@ -10,9 +10,9 @@ use haystack_wire::message::data::Decision;
 use haystack_wire::message::download::LONG_VALUE;
 use haystack_wire::message::large::LargeReply;
 
-use crate::calls::{decode_decision, take_response};
+use crate::calls::take_response;
 use crate::coordinator::Phase;
-use crate::data::{Answer, Form, Request, copied};
+use crate::data::{Answer, Form, Request, copied, decode_decision};
 use crate::error::{Error, Ticket};
 use crate::groups::Groups;
 use crate::large::committed;

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::arena::detached;
-use haystack_wire::codec::{Decode as _, Encode as _, Reader, encode_whole};
+use haystack_wire::codec::{Encode as _, encode_whole};
 use haystack_wire::ids::{SessionId, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::client::{Command, Expect, VALUE_LIMIT, Write};
 use haystack_wire::message::data::{
-    Decision, EventKind, Failure, KEYS_MAX, Query, Response, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED,
-    Verdict, Wanted,
+    EventKind, Failure, KEYS_MAX, Query, Response, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED, Verdict,
+    Wanted,
 };
 use haystack_wire::message::forward::{PAYLOAD_BYTES_MAX, RECEIPT_BYTES_MAX, RECEIPTS_MAX};
 use haystack_wire::message::latch::Guard;
@@ -46,12 +46,6 @@ pub(super) const fn single(slot: Slot) -> SlotRange {
 
 pub(super) fn fence(session: SessionId, seq: u64, key: &Bytes) -> Bytes {
     encode_whole(&Command::Resolve { session, seq, key: key.clone() })
-}
-
-/// Decodes a decision, copying its keys and values so that they do not pin the receive buffer.
-pub(super) fn decode_decision(bytes: &[u8]) -> Option<Decision> {
-    let mut reader = Reader::new(bytes);
-    Decision::decode(&mut reader).ok().filter(|_| reader.remaining() == 0)
 }
 
 /// The guard of a call that lists `keys`, and goes to the partition with these slots.

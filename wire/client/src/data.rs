@@ -23,7 +23,7 @@ mod watcher;
 pub use backup::{Backup, BackupError, BackupOutput};
 pub use control::{AdminTarget, Control};
 pub use form::Form;
-pub(crate) use form::copied;
+pub(crate) use form::{copied, decode_decision};
 pub use lease::{LEASE_TTL_MIN, Lease, LeaseState};
 pub use lister::Lister;
 pub use request::{Absences, Commit, Invalid, LargeCommit, Request, check};

@@ -15,9 +15,8 @@ use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::latch::CommitOptions;
 use haystack_wire::slot::slot_of;
 
-use crate::calls::decode_decision;
 use crate::coordinator::{Coordinator, Phase};
-use crate::data::Answer;
+use crate::data::{Answer, decode_decision};
 use crate::error::{Error, Ticket, Usage};
 use crate::key::Key;
 use crate::ops::{Bound, Op, Ops};

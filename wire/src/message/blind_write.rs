@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use super::data::{Failure, OpResult, Verdict};
 use super::format::{Blob, Checked, Fixed, Many, Pair, Plain, record, tagged};
 use super::limits::KEY_LIMIT;
 use super::rows::Type;
@@ -45,20 +44,6 @@ impl BlindWrite {
     /// The elements must be within [`ELEMENTS_MAX`] and [`WORD_BYTES_MAX`].
     pub const fn new(key: Bytes, elements: Elements) -> Self {
         Self { key, elements }
-    }
-
-    /// The stored verdict of a blind write. `count` is the number of new elements, or of all elements of a list. It is
-    /// `None`, and nothing has changed, if the key has another type.
-    pub fn verdict(count: Option<u64>) -> Verdict {
-        count.map_or(Verdict::Failed(Failure::Empty), |it| {
-            Verdict::Then(vec![OpResult::Number(it.cast_signed())])
-        })
-    }
-
-    /// The inverse of [`Self::verdict`].
-    pub fn count_in(verdict: &Verdict) -> Option<u64> {
-        let Verdict::Then(results) = verdict else { return None };
-        if let [OpResult::Number(count)] = results[..] { Some(count.cast_unsigned()) } else { None }
     }
 
     /// The type of the collection.

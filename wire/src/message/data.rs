@@ -13,6 +13,7 @@
 
 mod codec;
 mod transaction;
+mod verdicts;
 
 use bytes::Bytes;
 

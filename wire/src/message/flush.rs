@@ -3,8 +3,6 @@
 use bytes::{BufMut, Bytes};
 
 use super::caches::{PREFIX_BYTES_MAX, Scope};
-use super::data::{OpResult, Verdict};
-use super::directory::SlotRange;
 use super::format::{Format as _, Many, Plain};
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::database::{Database, reserved_prefix};
@@ -38,20 +36,6 @@ impl Flush {
         let fits =
             scopes.len() <= SCOPES_MAX && scopes.iter().all(|scope| scope.prefix.len() <= PREFIX_BYTES_MAX);
         fits.then_some(Self { slot, scopes, spares_locks: false })
-    }
-
-    /// The stored verdict of a flush in the partition with these slots. Unless `is_done`, the partition cannot flush the
-    /// keys in one entry, and has changed nothing.
-    pub fn verdict(SlotRange { first, last }: SlotRange, is_done: bool) -> Verdict {
-        let slots = [first, last].map(|slot| OpResult::Number(slot.0.into())).into();
-        if is_done { Verdict::Then(slots) } else { Verdict::Otherwise(slots) }
-    }
-
-    /// The slots that a [verdict](Self::verdict) reports as flushed.
-    pub fn slots_in(verdict: &Verdict) -> Option<SlotRange> {
-        let Verdict::Then(results) = verdict else { return None };
-        let [OpResult::Number(first), OpResult::Number(last)] = results[..] else { return None };
-        Some(SlotRange { first: Slot(first as u16), last: Slot(last as u16) })
     }
 
     /// Whether the flush deletes a stored key, unless it spares that as a lock.

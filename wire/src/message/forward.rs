@@ -4,7 +4,6 @@
 use bytes::Bytes;
 
 use super::command::Command;
-use super::data::{OpResult, Verdict};
 use super::format::{Blob, Counter, Many, Maybe, Plain, record};
 use super::limits::{KEY_LIMIT, TRANSACTION_BYTES_MAX};
 use crate::codec::{Encode as _, decode_whole, encode_whole};
@@ -44,20 +43,6 @@ pub struct Receipt {
     pub number: Number,
     /// The reply for the origin.
     pub reply: Bytes,
-}
-
-impl Receipt {
-    /// The stored verdict of a commit that has changed nothing, because the receipts at these positions cannot be used.
-    pub fn verdict(unusable: impl Iterator<Item = usize>) -> Verdict {
-        Verdict::Otherwise(unusable.map(|position| OpResult::Number(position as i64)).collect())
-    }
-
-    /// The inverse of [`Self::verdict`], for a transaction without `otherwise` operations. Empty for any other verdict.
-    pub fn unusable_in(verdict: &Verdict) -> Vec<usize> {
-        let Verdict::Otherwise(results) = verdict else { return Vec::new() };
-        let position = |it: &OpResult| if let OpResult::Number(at) = it { Some(*at as usize) } else { None };
-        results.iter().filter_map(position).collect()
-    }
 }
 
 /// A command that a leader hands to its executor.

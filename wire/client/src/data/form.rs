@@ -1,16 +1,16 @@
 //! Decodes the cached reply of a write. A session stores it without the kind of its write, which the caller must know.
 
 use haystack_wire::arena::detached;
+use haystack_wire::codec::{Decode as _, Reader};
 use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::client::{Effect, Outcome, Versioned};
-use haystack_wire::message::data::{OpResult, Verdict};
+use haystack_wire::message::data::{Decision, OpResult, Verdict};
 use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::{Receipt, reply_in};
 use haystack_wire::unlisted_variant;
 
 use super::Answer;
-use crate::calls::decode_decision;
 
 /// How a write is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +72,12 @@ impl Form {
             Self::Transaction | Self::Receipts => Answer::Executed { at, verdict },
         }
     }
+}
+
+/// Decodes a decision, copying its keys and values so that they do not pin the receive buffer.
+pub(crate) fn decode_decision(bytes: &[u8]) -> Option<Decision> {
+    let mut reader = Reader::new(bytes);
+    Decision::decode(&mut reader).ok().filter(|_| reader.remaining() == 0)
 }
 
 /// Copies a value out of the receive buffer, which a caller that keeps the value would otherwise pin.

@@ -6,11 +6,11 @@ mod reasons;
 use bytes::Bytes;
 use haystack_fake::cluster::decode_call;
 use haystack_kit::scaled;
-use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot};
 use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::Decline;
 use haystack_wire::message::client::{
-    Command, Effect, Outcome, Refusal, Request as Sent, RequestBody, VALUE_LIMIT,
+    Command, Decline, Effect, Outcome, Refusal, Request as Sent, RequestBody, VALUE_LIMIT,
 };
 use haystack_wire::message::data::{
     Action, Call, Failure, Kind, Op, OpResult, Pattern, Query, Transaction, TransactionId, UNCOMMITTED,
@@ -315,7 +315,7 @@ fn a_waiting_transaction_starts_over_before_its_locks_time_out() {
 
 #[test]
 fn a_commit_that_is_refused_after_an_unanswered_attempt_is_fenced_promptly() {
-    for refusal in [Refusal::Forbidden, Refusal::Malformed] {
+    for refusal in [Refusal::Declined(Decline::Watched), Refusal::Malformed] {
         for (first, expected) in
             [(Act::Ignore, Err(Error::Refused(refusal.clone()))), (Act::ServeSilently, Ok(()))]
         {

@@ -217,7 +217,10 @@ impl Txn {
         let Some(receipts) = receipts(&mut self.units, cx, &mut transaction) else {
             return Ok(self.abandon());
         };
-        let absences = if mutated!(cx.backend, WatchUnguarded) { Absences::new() } else { self.absences() };
+        let mut absences = Absences::new();
+        if !mutated!(cx.backend, WatchUnguarded) {
+            absences = self.absences();
+        }
         // An optimistic commit does not wait for other partitions' keys, and the transaction takes a latch instead.
         let is_optimistic = cx.backend.forwards() && absences.is_empty() || !receipts.is_empty();
         let is_overwrite = self.fallbacks.found_store_full && self.inputs.only_overwrites(&transaction.then);

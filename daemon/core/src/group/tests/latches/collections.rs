@@ -54,7 +54,7 @@ fn a_thousand_large_reads_may_wait_for_the_budget() {
     let mut leader = with_large_list();
     let large: Vec<u64> = (0..1000).map(|_| leader.submit(peek("a", 300))).collect();
     leader.settle();
-    assert!(large.iter().all(|id| leader.refusal(*id).is_none()));
+    assert!(large.iter().all(|id| leader.waits(*id) || leader.is_served(*id)));
 }
 
 #[test]
