@@ -105,10 +105,8 @@ impl StatusCollector {
         let request = (link, id);
         match &mut self.round {
             Some(round) if round.requests.len() < CLIENTS_MAX => round.requests.push(request),
-            Some(round) => {
-                let reports = round.reports.clone();
-                self.reply(cx, cluster, vec![request], &reports);
-            }
+            // Without any report, not even the node's own, the client knows that it must ask again.
+            Some(_) => self.reply(cx, cluster, vec![request], &Reports::new()),
             None => self.begin_round(cx, cluster, self.own_report(cx, cluster, coordinator), request),
         }
     }
