@@ -7,7 +7,6 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use haystack_client::Status;
 use haystack_launcher::cgroup::Cgroup;
 use haystack_launcher::{has_preferred_leaders, json};
 use structopt::StructOpt;
@@ -31,8 +30,7 @@ const OUTSTANDING: usize = 1024;
 const QUOTA: f64 = 0.04;
 /// The data grows with the cluster, so that a node of a large cluster has no advantage in the CPU caches.
 const KEYS_PER_NODE: u64 = 10_000;
-/// The length of the warm-ups and of the measurement without a quota.
-const SHORT_RUN: Duration = Duration::from_secs(1);
+const WARM_UP: Duration = Duration::from_secs(1);
 /// The time that a new cluster gets to hand every partition to its preferred leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(90);
 /// The time that a cluster with `auto` gets to split under load.
@@ -69,12 +67,8 @@ struct Cluster {
 /// The results of one period of load.
 struct Interval {
     measured: Measured,
-    /// Writes per second of the busiest thread's CPU time: the throughput if every thread had its own core.
-    projected: f64,
     /// The title and the share of each kind of CPU use.
     usage: [(&'static str, f64); 4],
-    /// Writes that the replicas applied per datagram that they received.
-    batch: f64,
     elections: u64,
     partitions: usize,
 }
@@ -93,12 +87,10 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
         }
         cluster.await_leaders();
         for ((title, mix), table) in WORKLOADS.into_iter().zip(&mut tables) {
-            let run = &mut cluster.load(mix)?;
-            let free = cluster.measure(run, None, SHORT_RUN)?;
-            let limited = cluster.measure(run, Some(QUOTA), options.duration)?;
+            let limited = cluster.measure(&mut cluster.load(mix)?, options.duration)?;
             interrupt::check()?;
             eprintln!("{nodes} nodes: {title} {}", limited.measured);
-            record(table, nodes, [&free, &limited]);
+            record(table, nodes, &limited);
         }
         Ok(())
     })?;
@@ -108,19 +100,15 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
 }
 
 /// Adds one cluster's results to its column.
-fn record(table: &mut Samples, nodes: u16, [free, limited]: [&Interval; 2]) {
+fn record(table: &mut Samples, nodes: u16, limited: &Interval) {
     let column = format!("{nodes} nodes");
     table.compare(THROUGHPUT, &column, Unit::Rate, limited.measured.rate());
-    table.compare("Projection to a core per node", &column, Unit::Rate, limited.projected);
-    table.compare("Projection from a run without quota", &column, Unit::Rate, free.projected);
     let mut add = |row: &str, unit, value| table.add(row, &column, unit, value);
     add("Partitions", Unit::Number, limited.partitions as f64);
     add("p99", Unit::Micros, limited.measured.percentile(0.99));
     limited.usage.into_iter().for_each(|(row, share)| add(row, Unit::Share, share));
-    add("Writes per received datagram", Unit::Number, limited.batch);
-    add("Writes per received datagram, without quota", Unit::Number, free.batch);
     add("Elections", Unit::Total, limited.elections as f64);
-    add("Failed operations", Unit::Total, (free.measured.failed + limited.measured.failed) as f64);
+    add("Failed operations", Unit::Total, limited.measured.failed as f64);
 }
 
 impl Cluster {
@@ -171,14 +159,13 @@ impl Cluster {
         }
     }
 
-    /// Warms up and measures, with each daemon limited to `share` of a core.
-    fn measure(&self, run: &mut Turn<'_>, share: Option<f64>, duration: Duration) -> Fallible<Interval> {
+    /// Warms up and measures, with each daemon limited to its quota.
+    fn measure(&self, run: &mut Turn<'_>, duration: Duration) -> Fallible<Interval> {
         let generator_time = || process::processor_time(std::process::id());
         let mut observe = self.daemons.observer()?;
         let initial = observe()?;
-        self.limit(share)?;
-        let warm_up = run(SHORT_RUN)?;
-        let before = observe()?;
+        self.limit(Some(QUOTA))?;
+        let warm_up = run(WARM_UP)?;
         let ((mut measured, waited, elapsed, generator), used) = thread_usage(&self.daemons, || {
             let generator = generator_time()?;
             let begin = process::now();
@@ -189,10 +176,6 @@ impl Cluster {
         })?;
         self.limit(None)?;
         let after = observe()?;
-        let increase = |since: &[Status], name| counter(&after, name).saturating_sub(counter(since, name));
-        // The CPU times include the ramp-up and the draining of the load, which `measured` leaves out. The daemons'
-        // counters cover the same period as the CPU times.
-        let applied = increase(&before, "store.writes") as f64;
         let busiest = used.iter().copied().max().unwrap_or_default();
         let usage = [
             ("Quota used, busiest thread", busiest.div_f64(QUOTA)),
@@ -204,10 +187,9 @@ impl Cluster {
         measured.failed += warm_up.failed;
         Ok(Interval {
             measured,
-            projected: applied / f64::from(after[0].degree) / busiest.as_secs_f64(),
             usage: usage.map(|(row, time)| (row, time.div_duration_f64(elapsed))),
-            batch: applied / increase(&before, "link.datagrams_in") as f64,
-            elections: increase(&initial, "broadcast.elected"),
+            elections: counter(&after, "broadcast.elected")
+                .saturating_sub(counter(&initial, "broadcast.elected")),
             partitions: partitions(&after[0]).count(),
         })
     }

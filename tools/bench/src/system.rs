@@ -138,7 +138,7 @@ pub(crate) trait System {
 }
 
 /// The number of partitions that a daemon leads, according to its own status.
-pub(crate) fn led_partitions(status: &Status) -> usize {
+fn led_partitions(status: &Status) -> usize {
     partitions(status).filter(|group| group.leader.is_some_and(|ballot| ballot.node == status.node)).count()
 }
 

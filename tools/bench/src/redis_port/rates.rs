@@ -4,7 +4,6 @@ use std::iter::once;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use haystack_client::Status;
 use haystack_wire::rng::Rng;
 
 use super::{CLIENTS, Options, load, queues, tool};
@@ -15,7 +14,7 @@ use crate::keys::VALUE;
 use crate::report::Measured;
 use crate::runner::{self, Turn};
 use crate::samples::{Samples, Unit};
-use crate::system::{MEMORY, Product, System, led_partitions, partitions};
+use crate::system::{MEMORY, Product, System};
 use crate::workloads::{Driver, Workload};
 
 /// The number of string keys.
@@ -72,13 +71,11 @@ pub(super) fn run(options: &Options, workloads: &[&Workload]) -> Fallible<String
         // Without all the keys, a slower system would hold fewer, and would answer more reads with a cheap miss.
         systems.iter().try_for_each(|system| store_shuffled(system.fastest()?, "SET", 1, KEYS))?;
     }
-    let mut tables =
-        ["Mean of the three daemons", "By the daemon's role", "Relative to the small collection"]
-            .map(Samples::new);
+    let mut means = Samples::new("Mean of the three daemons");
     for workload in workloads.iter().filter(|workload| workload.driver != Driver::BullMq) {
-        measure(options, &systems, workload, &mut tables)?;
+        measure(options, &systems, workload, &mut means)?;
     }
-    Ok(tables.iter().chain([&jobs]).map(Samples::to_string).collect())
+    Ok(format!("{means}{jobs}"))
 }
 
 /// Measures one workload on all servers in alternating turns. Valkey is the first system.
@@ -86,7 +83,7 @@ fn measure(
     options: &Options,
     systems: &[Box<dyn System>],
     workload: &Workload,
-    [means, roles, sizes]: &mut [Samples; 3],
+    means: &mut Samples,
 ) -> Fallible<()> {
     // A title for each size of the data, smallest first.
     let rows = match workload.driver {
@@ -103,44 +100,17 @@ fn measure(
         };
         turns.push((0..system.addresses().len()).map(prepare).collect::<Fallible<_>>()?);
     }
-    let leaders = || systems.iter().map(|system| sole_leader(&**system)).collect::<Fallible<Vec<_>>>();
     runner::repeat(options.common.runs, |run| {
-        let before = leaders()?;
         let all = runner::alternate(&mut turns, run, options.duration)?;
-        let after = leaders()?;
         for (row, rates) in rows.iter().zip(all.chunks(systems.len())) {
-            let baseline = mean(&rates[0]);
-            for (index, (system, rates)) in systems.iter().zip(rates).enumerate() {
+            for (system, rates) in systems.iter().zip(rates) {
                 let name = system.name();
                 eprintln!("{name}: {row}: {rates:.0?} per second");
-                means.compare(row, &name, Unit::Rate, mean(rates));
-                if let Some(leader) = before[index].filter(|_| before[index] == after[index]) {
-                    let mut followers = rates.clone();
-                    roles.add(
-                        row,
-                        format!("{name}: leader"),
-                        Unit::Ratio,
-                        followers.remove(leader) / baseline,
-                    );
-                    roles.add(row, format!("{name}: follower"), Unit::Ratio, mean(&followers) / baseline);
-                }
-                if *row != rows[0] {
-                    sizes.add(row, &name, Unit::Ratio, mean(rates) / mean(&all[index]));
-                }
+                means.compare(row, &name, Unit::Rate, rates.iter().sum::<f64>() / rates.len() as f64);
             }
         }
         Ok(())
     })
-}
-
-fn mean(rates: &[f64]) -> f64 {
-    rates.iter().sum::<f64>() / rates.len() as f64
-}
-
-/// The index of the daemon that leads all partitions, if one does.
-fn sole_leader(system: &dyn System) -> Fallible<Option<usize>> {
-    let leads_all = |status: &Status| led_partitions(status) == partitions(status).count();
-    Ok(system.statuses()?.iter().position(leads_all))
 }
 
 fn own_turn<'a>(system: &'a dyn System, workload: &'a Workload, server: usize) -> Turn<'a> {
