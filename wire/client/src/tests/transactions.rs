@@ -6,9 +6,9 @@ mod reasons;
 use bytes::Bytes;
 use haystack_fake::cluster::decode_call;
 use haystack_kit::scaled;
+use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::client::Decline;
 use haystack_wire::message::client::{
     Command, Decline, Effect, Outcome, Refusal, Request as Sent, RequestBody, VALUE_LIMIT,
 };
