@@ -273,7 +273,7 @@ impl Run {
 
     /// Handles the answer to the check `key`.
     pub(super) fn on_checked(&mut self, key: Key, response: &Response) -> Progress {
-        if !matches!(response, Response::Observed { .. }) {
+        if !matches!(response, Response::Held(_)) {
             return Progress::Commit(conflict());
         }
         self.attempt.steps.retain(|step| *step != key);
