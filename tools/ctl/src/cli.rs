@@ -411,7 +411,8 @@ fn near_miss(error: &Error) -> String {
     };
     let Some(word) = word else { return said.to_owned() };
     let app = app();
-    let flags = flags(&app);
+    // Of equally close flags, the first is suggested.
+    let flags = Vec::from_iter(command_in(&app, said).into_iter().chain([&app]).flat_map(flags));
     // clap adds `--help` only when it parses.
     let flags = Vec::from_iter(flags.iter().map(String::as_str).chain(["--help"]));
     let known = if word.starts_with('-') { flags.clone() } else { subcommands(&app, said) };
@@ -435,11 +436,16 @@ fn near_miss(error: &Error) -> String {
     }
 }
 
-/// The subcommands that are valid at the position of clap's error.
-fn subcommands<'a>(app: &'a App<'_, '_>, message: &str) -> Vec<&'a str> {
+/// The command whose usage clap's error shows.
+fn command_in<'a, 'n, 'h>(app: &'a App<'n, 'h>, message: &str) -> Option<&'a App<'n, 'h>> {
     let usage = message.lines().find_map(|line| line.trim().strip_prefix("haystackctl "));
     let name = usage.and_then(|usage| usage.split(' ').next());
-    let command = app.p.subcommands.iter().find(|it| Some(it.get_name()) == name && it.p.has_subcommands());
+    app.p.subcommands.iter().find(|it| Some(it.get_name()) == name)
+}
+
+/// The subcommands that are valid at the position of clap's error.
+fn subcommands<'a>(app: &'a App<'_, '_>, message: &str) -> Vec<&'a str> {
+    let command = command_in(app, message).filter(|it| it.p.has_subcommands());
     command.map_or_else(|| COMMANDS.clone(), |it| it.p.subcommands.iter().map(App::get_name).collect())
 }
 

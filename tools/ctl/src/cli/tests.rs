@@ -148,6 +148,7 @@ fn a_mistyped_command_or_flag_gets_a_suggestion() {
         ("haystackctl drain n1 --wiat", "`--wait`"),
         ("haystackctl events --folow", "`--follow`"),
         ("haystackctl restore f --sufix x", "`--suffix`"),
+        ("haystackctl put a b --tll 5s", "`--ttl`"),
         ("haystackctl user paswd", "`passwd`"),
         ("haystackctl del k", "`delete`"),
         ("haystackctl decr k", "`incr KEY -1`"),
