@@ -563,7 +563,6 @@ fn outcomes_match_golden_bytes() {
     ];
     check(&later);
     has_all_kinds(&[outcomes(), data::outcomes(), later].concat(), 0, 14);
-    has_all_kinds(&outcomes()[10..], 1, 11);
 }
 
 #[test]
@@ -578,6 +577,8 @@ fn outcomes_with_reasons_have_their_own_bytes_and_those_of_level_8() {
         (Response::Progress(true).into(), "0a 13 01", "0a 0c 01"),
         (Response::Ended.into(), "0a 15", "0a 08"),
     ];
+    let refusals = samples[..3].iter().map(|(outcome, own, _)| (outcome.clone(), *own));
+    has_all_kinds(&Vec::from_iter(outcomes().into_iter().skip(10).chain(refusals)), 1, 14);
     for (outcome, own, older) in samples {
         check(&[(outcome.without_reasons().unwrap(), older), (outcome, own)]);
     }
