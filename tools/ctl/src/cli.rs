@@ -411,8 +411,8 @@ fn near_miss(error: &Error) -> String {
     };
     let Some(word) = word else { return said.to_owned() };
     let app = app();
-    // Of equally close flags, the first is suggested.
-    let flags = Vec::from_iter(command_in(&app, said).into_iter().chain([&app]).flat_map(flags));
+    // Of equally close flags, the last is suggested.
+    let flags = Vec::from_iter([&app].into_iter().chain(command_in(&app, said)).flat_map(flags));
     // clap adds `--help` only when it parses.
     let flags = Vec::from_iter(flags.iter().map(String::as_str).chain(["--help"]));
     let known = if word.starts_with('-') { flags.clone() } else { subcommands(&app, said) };
