@@ -167,7 +167,7 @@ fn check_keys<'k>(keys: impl Iterator<Item = &'k Bytes>, limits: &Limits) -> Res
     if count > KEYS_MAX { Err(Invalid::TooManyKeys { count, limit: KEYS_MAX }) } else { Ok(()) }
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn check(request: &Request, limits: &Limits, message_bytes: usize) -> Result<(), Invalid> {
     match request {
         Request::Write(write) => Ok(check_write(write, limits, message_bytes)?),

@@ -160,14 +160,32 @@ impl Client {
     ///
     /// # Errors
     /// As [`submit`](Self::submit).
+    #[inline]
     pub fn submit_via(
         &mut self,
         now: Instant,
-        mut request: Request,
+        request: Request,
         via: u16,
         deadline: Instant,
     ) -> Result<OpId, Error> {
         let checked = calls::check(&request, &self.ledger.limits, self.message_bytes);
+        if checked.is_err() || !matches!(request, Request::Get { .. } | Request::Write(_)) {
+            return self.prepare_request(now, (request, checked), via, deadline);
+        }
+        let mut op = Op::new(Work::Request(request), deadline, GroupId::DIRECTORY);
+        op.turns = via.into();
+        self.admit(now, op)
+    }
+
+    /// Submits a request that may need state of its own. Inlining this would slow down every plain read and write.
+    #[inline(never)]
+    fn prepare_request(
+        &mut self,
+        now: Instant,
+        (mut request, checked): (Request, Result<(), Invalid>),
+        via: u16,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
         let mut bound = None;
         match &mut request {
             Request::Write(write) if checked.is_err() && self.oversized.is_allowed => {
@@ -221,6 +239,7 @@ impl Client {
     }
 
     /// Returns the next completed operation.
+    #[inline]
     pub fn poll_completion(&mut self) -> Option<Completion> {
         self.ledger.poll()
     }

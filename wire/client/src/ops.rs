@@ -123,6 +123,7 @@ pub(super) struct Op {
 }
 
 impl Op {
+    #[inline(always)]
     pub(super) fn new(work: Work, deadline: Instant, group: GroupId) -> Self {
         let bytes = work.bytes();
         Self {
@@ -366,6 +367,7 @@ impl Ops {
     ///
     /// # Panics
     /// If a request ID cannot address the entry. The client's limits prevent that.
+    #[inline]
     pub(super) fn insert(&mut self, op: Op) -> Key {
         let place = self.free.pop().unwrap_or_else(|| {
             self.places.push(Place { generation: 0, op: None });

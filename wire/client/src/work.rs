@@ -78,6 +78,7 @@ impl Work {
     }
 
     /// The slots that a single partition must own to serve the request. The request is routed by the last of them.
+    #[inline(always)]
     pub(super) fn slots(&self) -> SlotRange {
         let of_key = |key: &Bytes| Some(single(slot_of(key)));
         let slots = match self {

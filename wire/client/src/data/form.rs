@@ -31,7 +31,7 @@ pub enum Form {
 
 impl Form {
     /// The answer in an outcome, if that is a cached reply. It does not pin the receive buffer.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn answer(self, outcome: &Outcome) -> Option<Answer> {
         match *outcome {
             Outcome::Applied { at, ref effect } => {
