@@ -14,8 +14,6 @@ const SCATTER: u64 = 2_654_435_761;
 pub(crate) enum Choice {
     /// Ascending order, wrapping around after the last key.
     Sequential,
-    /// Each key once per pass, like [`Self::Sequential`], but in a fixed scattered order.
-    Permuted,
     Uniform,
     /// See [`Self::zipfian`].
     Zipfian {
@@ -39,7 +37,6 @@ impl Choice {
         let keys = keys.max(1);
         match self {
             Self::Sequential => counter % keys,
-            Self::Permuted => counter % keys * SCATTER % keys,
             Self::Uniform => rng.below(keys),
             Self::Zipfian { zeta, eta } => {
                 let uniform = (rng.u64() >> 11) as f64 / (1_u64 << 53) as f64;

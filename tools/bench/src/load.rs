@@ -66,12 +66,12 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Runs the load for `duration`, but at most until that many `operations` have succeeded or a signal arrives.
-    pub(crate) fn run(self, client: &Config, duration: Duration, operations: u64) -> Fallible<Measured> {
+    /// Runs the load for `duration`, or until a signal arrives.
+    pub(crate) fn run(self, client: &Config, duration: Duration) -> Fallible<Measured> {
         let mut fleet = Fleet::new(self, client)?;
         fleet.connect()?;
         let mut source = fleet.begin(self)?;
-        fleet.measure(&mut source, duration, operations)
+        fleet.measure(&mut source, duration)
     }
 
     /// Prepares a load that is measured in time slices alternating with other loads. Its connections stay open between
@@ -82,8 +82,8 @@ impl Load {
         fleet.settle()?;
         Ok(Box::new(move |duration| {
             let mut source = fleet.begin(self)?;
-            let warm_up = fleet.measure(&mut source, WARM_UP, u64::MAX)?;
-            let mut measured = fleet.measure(&mut source, duration, u64::MAX)?;
+            let warm_up = fleet.measure(&mut source, WARM_UP)?;
+            let mut measured = fleet.measure(&mut source, duration)?;
             measured.failed += warm_up.failed + fleet.settle()?;
             Ok(measured)
         }))
@@ -95,8 +95,6 @@ impl Load {
 pub(crate) enum Mix {
     /// Relative weights of GET, PUT and CAS. At least one is above 0.
     Plain(u32, u32, u32),
-    /// Puts of values that each consist of new random bytes.
-    RandomValues,
     /// Puts in which each connection uses its own hash tag.
     Tagged,
     Increments,
@@ -193,7 +191,6 @@ impl Member {
         source.counter += 1;
         let request: data::Request = match source.load.mix {
             Mix::Plain(get, put, cas) => source.next((get, put, cas), &mut self.owned[slot]).into(),
-            Mix::RandomValues => source.random_put().into(),
             Mix::Tagged => source.tagged_put(&self.tag).into(),
             Mix::Increments => Transaction::single(source.key(), Action::Increment(1)).into(),
             Mix::Pairs => source.pair().into(),
@@ -353,13 +350,13 @@ impl Fleet {
         Ok(source)
     }
 
-    /// Keeps the pipelines full until either limit is reached. The operations in flight then stay in flight.
-    fn measure(&mut self, source: &mut Source, duration: Duration, operations: u64) -> Fallible<Measured> {
+    /// Keeps the pipelines full for `duration`. The operations in flight then stay in flight.
+    fn measure(&mut self, source: &mut Source, duration: Duration) -> Fallible<Measured> {
         let mut measured = Measured::new();
         let live = io::stderr().is_terminal();
         let mut shown = Duration::ZERO;
         let begin = process::now();
-        while measured.took < duration && measured.done < operations && !interrupt::is_requested() {
+        while measured.took < duration && !interrupt::is_requested() {
             self.turn(|member, at| member.go_on(Some(source), &mut measured, at))?;
             measured.took = begin.elapsed();
             if live && measured.took >= shown + LIVE {

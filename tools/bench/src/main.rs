@@ -194,6 +194,6 @@ fn load(options: &LoadOptions) -> Fallible<()> {
         _ => Choice::Sequential,
     };
     let load = Load { choice, mix, ..options.load };
-    println!("{name:<28} {}", load.run(&client, Duration::from_secs_f64(options.duration), u64::MAX)?);
+    println!("{name:<28} {}", load.run(&client, Duration::from_secs_f64(options.duration))?);
     Ok(())
 }

@@ -8,7 +8,6 @@ use haystack_wire::rng::Rng;
 use haystack_wire::slot::{SLOTS, slot_of};
 
 use super::Load;
-use crate::keys::randomize;
 
 /// Bytes of a key.
 pub(crate) const KEY: usize = 16;
@@ -50,12 +49,6 @@ impl Source {
             let expect = held.replace(value.clone()).map_or(Expect::Absent, Expect::Value);
             Operation::cas(own.clone(), expect, value)
         }
-    }
-
-    pub(super) fn random_put(&mut self) -> Operation {
-        let mut value = vec![0; self.load.value];
-        randomize(&mut value, &mut self.rng);
-        Operation::put(self.key(), value)
     }
 
     /// A PUT to one connection's share of the keys, which all start with `tag`.

@@ -6,12 +6,14 @@ use std::time::Duration;
 use haystack_wire::rng::Rng;
 use redis::{Cmd, cmd};
 
-use super::{IDLE, Options};
+use super::Options;
 use crate::samples::{Samples, Unit};
 use crate::system::{Daemons, MEMORY, Setup, System as _, Valkey};
 use crate::variants::Variant;
 use crate::{Fallible, interrupt, process, runner};
 
+/// The time that every system gets to release its buffers after the last write.
+const IDLE: Duration = Duration::from_secs(2);
 /// The time that every system gets to return memory after the replacements.
 const SETTLING: Duration = Duration::from_secs(60);
 /// About this many elements are sent before their replies are read.
