@@ -1,5 +1,7 @@
 //! Undoes [`Outcome::without_reasons`], for replies that a daemon of 0.6.0 has sent or passed on.
 //!
+//! The link's level cannot tell which replies those are, since a newer daemon may relay the reply of an older leader.
+//!
 //! Only the gateway sends requests that a leader may decline. It has all rights, so `Forbidden` has no other meaning for
 //! them. If several reasons are possible, a wrong choice costs another attempt, since none of them has any effect.
 
@@ -22,7 +24,7 @@ pub(super) fn restore(work: &Work, outcome: &mut Outcome) {
                 **response = Response::Progress(count > 0);
             }
             (Request::Track(_), &Response::Count(token)) => **response = Response::Tracker(token),
-            (Request::Track(_) | Request::Scope(_), Response::HistoryLost) => **response = Response::Ended,
+            (Request::Track(_), Response::HistoryLost) => **response = Response::Ended,
             _ => {}
         },
         _ => {}
