@@ -137,6 +137,11 @@ impl Node {
         Self::start(config, identity, Intent::Undecided(origin), None, now, rng, log)
     }
 
+    /// Whether this process has learned of its removal. It then refuses clients, unless they only save its data.
+    pub const fn is_removed(&self) -> bool {
+        self.control.cluster().is_removed()
+    }
+
     /// Whether the node was started by [`Self::undecided`].
     pub const fn is_undecided(&self) -> bool {
         self.control.cluster().bootstrap().is_undecided()

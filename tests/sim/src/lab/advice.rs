@@ -75,9 +75,12 @@ pub(super) fn view_from(sim: &mut Cluster, hosts: &[usize]) -> Option<View> {
 }
 
 fn put(sim: &mut Cluster, key: &str) -> Result<Answer, Error> {
-    let admin = sim.world.administrators().start;
+    put_from(sim, sim.world.administrators().start, key)
+}
+
+fn put_from(sim: &mut Cluster, client: usize, key: &str) -> Result<Answer, Error> {
     let put = Operation::Write(Write::Put { key: key.to_owned().into(), value: Bytes::new() });
-    ask(sim, admin, put).unwrap().outcome
+    ask(sim, client, put).unwrap().outcome
 }
 
 /// Whether keys of all partitions can be written, each within a few timeouts.

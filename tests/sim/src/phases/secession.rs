@@ -103,9 +103,10 @@ pub(crate) fn recover_and_reunite(sim: &mut Cluster) -> Check {
     Ok(())
 }
 
-/// The groups of two voters that share a slot, but not their history.
+/// The groups of two voters that share a slot, but not their history. A removed node serves none of its groups.
 fn fork(world: &World) -> Option<(GroupId, GroupId)> {
-    let voters = || world.nodes().flat_map(|(_, node)| node.groups()).filter(|group| group.votes());
+    let serving = || world.nodes().filter(|(_, node)| !node.is_removed());
+    let voters = || serving().flat_map(|(_, node)| node.groups()).filter(|group| group.votes());
     voters().find_map(|one| {
         let slots = one.slots()?;
         let overlaps =

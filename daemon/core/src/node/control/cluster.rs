@@ -37,7 +37,6 @@ use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::membership::{Beacon, Gossip};
 use haystack_wire::rng::Rng;
 use haystack_wire::sorted::{SortedMap, SortedSet};
-use haystack_wire::storage::Revocation;
 use slog::{Logger, debug, info, warn};
 
 use super::Context;
@@ -616,7 +615,12 @@ impl Cluster {
                 }
             }
             swim::Output::Beacon { beacon, from } => self.on_beacon(cx, beacon, Some(from)),
-            swim::Output::Conflict(Conflict::Gone { .. }) if self.me().is_durable() => on_removed(cx),
+            swim::Output::Conflict(conflict @ Conflict::Gone { .. }) => {
+                self.on_removed(cx);
+                if !self.me().is_durable() {
+                    self.on_conflict(now, conflict);
+                }
+            }
             swim::Output::Conflict(conflict) => self.on_conflict(now, conflict),
             swim::Output::Resolved(conflict) => {
                 if let Some(text) = self.conflicts.remove(&conflict) {
@@ -642,13 +646,5 @@ impl Cluster {
     /// Probes each dead member whose successor has a link to this node, to confirm that the dead member has exited.
     fn probe_predecessors(&mut self, now: Instant) {
         self.membership.probe_predecessors(now, |old| self.bootstrap.successor_of(old));
-    }
-}
-
-/// Handles this node's removal from the cluster. A durable node revokes its ID, which would otherwise survive a
-/// restart.
-fn on_removed(cx: &mut Context<'_>) {
-    if let Some(journal) = cx.worker.journal_mut() {
-        journal.revoke(Revocation::Removed);
     }
 }

@@ -96,7 +96,11 @@ impl Readiness {
     fn evaluate(&self, cx: &Context<'_>, cluster: &Cluster) -> Result<(), Unready> {
         let map = cluster
             .map()
-            .filter(|_| cluster.phase() == Standing::Member && !cx.worker.durability.is_held())
+            .filter(|_| {
+                cluster.phase() == Standing::Member
+                    && !cx.worker.durability.is_held()
+                    && !cluster.is_removed()
+            })
             .ok_or(Unready::NotMember)?;
         if cluster.is_fenced() {
             return Err(Unready::Fenced);

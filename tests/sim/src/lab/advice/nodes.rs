@@ -4,7 +4,7 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::Order;
 
-use super::{Operator, in_memory, quiet};
+use super::{Operator, in_memory, put_from, quiet};
 use crate::lab::submit_order;
 use crate::scenario::{SECONDS, Scenario};
 use crate::world::World;
@@ -81,6 +81,40 @@ fn a_removed_process_that_returns_rejoins_after_a_restart() {
 
     operator.sim.world.restart(2);
     operator.sees_health();
+}
+
+#[test]
+fn removed_processes_with_the_majority_of_a_partition_stop_serving_it_when_they_return() {
+    let mut scenario = in_memory(5);
+    scenario.admins.administrators = 2;
+    scenario.shape.degree = 3;
+    let mut operator = Operator::of(scenario);
+    let admin = operator.sim.world.administrators().start;
+    let client = admin + 1;
+    put_from(&mut operator.sim, client, "probe").unwrap();
+    let world = &mut operator.sim.world;
+    world.stop_clients();
+    let outside =
+        Vec::from_iter(world.daemons().filter(|at| world.replica(*at, GroupId(1)).is_some()).take(2));
+    let inside = Vec::from_iter(world.daemons().filter(|at| !outside.contains(at)));
+    let nodes = Vec::from_iter(outside.iter().filter_map(|at| world.id_at(*at)));
+    world.roster.expendable.extend(&nodes);
+    // The client on the far side never gets a newer map.
+    let separate = |world: &mut World, ones: &[usize], others: &[usize]| {
+        ones.iter().for_each(|one| others.iter().for_each(|other| world.net.cut_both(*one, *other)));
+    };
+    separate(world, &outside, &[&inside[..], &[admin]].concat());
+    separate(world, &inside, &[client]);
+    operator.sim.pass(15 * SECONDS).unwrap();
+    for node in nodes {
+        submit_order(&mut operator.sim, &Order::Remove { node, accept_data_loss: true }).unwrap();
+    }
+    assert!(put_from(&mut operator.sim, client, "probe").is_ok(), "{}", operator.sim.world);
+
+    operator.repair_network();
+    separate(&mut operator.sim.world, &inside, &[client]);
+    operator.sim.pass(30 * SECONDS).unwrap();
+    assert!(put_from(&mut operator.sim, client, "probe").is_err(), "{}", operator.sim.world);
 }
 
 #[test]

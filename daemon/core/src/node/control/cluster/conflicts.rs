@@ -61,8 +61,10 @@ impl Conflicts {
         self.namesakes.iter().any(|pair| pair.contains(&node))
     }
 
+    /// The conflict to report. This node's removal comes first, since no other remedy would let it serve.
     pub(super) fn first(&self) -> Option<&str> {
-        self.open.values().next().map(String::as_str)
+        let first = self.open.iter().min_by_key(|(conflict, _)| !matches!(conflict, Conflict::Gone { .. }));
+        first.map(|(_, text)| text.as_str())
     }
 }
 

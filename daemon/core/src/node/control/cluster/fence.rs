@@ -3,6 +3,11 @@
 //! A node that yields refuses clients, records the *cluster fence* in its identity file, and notifies the other members. It
 //! introduces itself as standby, so that no node joins through it. Under its next ID, it forgets the fenced cluster, and
 //! joins another but never bootstraps one.
+//!
+//! A node that learns of its removal refuses clients too, and in memory mode keeps running. No member tells it of a forced
+//! recovery, so removed nodes with a group's old majority would otherwise go on serving it.
+//!
+//! In both cases the data may be the last copy of some writes, so the requests of a backup or a dump still work.
 
 use std::time::Duration;
 
@@ -32,18 +37,20 @@ pub(super) const FENCED: &str = "fenced: this cluster was created while an older
     its daemons with empty state directories, and they join the older cluster. To keep this cluster instead, stop the \
     older one and run `haystackctl found --abandon-old-data`";
 
-/// Recent evidence of an older cluster. The cluster fence itself is in the identity file.
+/// Recent evidence of an older cluster, and of this node's removal. The cluster fence itself is in the identity file.
 #[derive(Debug)]
 pub(super) struct Fence {
     /// When the latest evidence arrived, or else when this node started to listen.
     heard: Instant,
     /// Whether this node has itself heard the older cluster since it last told the other members.
     must_notify: bool,
+    /// Whether gossip or a map has shown that this process was removed.
+    is_removed: bool,
 }
 
 impl Fence {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { heard: now, must_notify: false }
+        Self { heard: now, must_notify: false, is_removed: false }
     }
 }
 
@@ -53,10 +60,23 @@ impl Cluster {
         self.bootstrap.is_fenced()
     }
 
-    /// Whether the fence forbids this request.
+    /// Handles this node's removal from the cluster. A durable node revokes its ID, which would otherwise survive a
+    /// restart.
+    pub(super) fn on_removed(&mut self, cx: &mut Context<'_>) {
+        self.fence.is_removed = true;
+        if let Some(journal) = cx.worker.journal_mut() {
+            journal.revoke(Revocation::Removed);
+        }
+    }
+
+    pub(in crate::node) const fn is_removed(&self) -> bool {
+        self.fence.is_removed
+    }
+
+    /// Whether the fence, or this node's removal, forbids this request.
     #[inline]
     pub(in crate::node) fn fences(&self, request: &Request) -> bool {
-        self.is_fenced() && !is_export(request)
+        (self.is_fenced() || self.is_removed()) && !is_export(request)
     }
 
     /// Fences this node if `gossip` shows that an older cluster exists.

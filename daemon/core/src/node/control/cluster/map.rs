@@ -13,7 +13,7 @@ use haystack_wire::message::membership::Beacon;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::sorted::SortedSet;
 
-use super::{Cluster, on_removed};
+use super::Cluster;
 use crate::directory::deltas;
 use crate::group::{Group, Machine};
 use crate::mutation::mutated;
@@ -86,7 +86,7 @@ impl Cluster {
                 cx.transport.drop_peer(node);
                 self.membership.declare_gone(cx.now, node);
             } else if state == NodeState::Gone {
-                on_removed(cx);
+                self.on_removed(cx);
             }
         }
     }
