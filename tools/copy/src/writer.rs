@@ -3,6 +3,7 @@
 //! Every record is a [`Flight`] in a [`Pipeline`]. The [`Writer`] adds what spans several records: drafts and
 //! unacknowledged deliveries.
 
+mod bundle;
 pub(crate) mod draft;
 pub(crate) mod flight;
 pub(crate) mod pipeline;
@@ -108,6 +109,7 @@ impl Writer {
     fn write_batch(&mut self, pipe: &mut impl Pipe, records: &[Record], ttl: Ttl<'_>) -> Vec<Outcome> {
         let mut outcomes = vec![Outcome::NotSent; records.len()];
         let mut pipeline = Pipeline::new(pipe, WINDOW);
+        pipeline.uses_bundles = true;
         let mut waiting = records.iter().enumerate().peekable();
         loop {
             let has_room = !pipeline.is_stopped && !pipeline.is_full();

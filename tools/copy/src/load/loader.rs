@@ -90,6 +90,12 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
         Self { renumbering: database.map(Renumbering::new), ..self }
     }
 
+    /// Lets strings share transactions. That is faster, but a line of unknown outcome then has no write of its own.
+    pub(crate) const fn in_bundles(mut self) -> Self {
+        self.strings.uses_bundles = true;
+        self
+    }
+
     /// Runs the load. Even if it stops early, it waits for the outcome of every submitted line.
     pub(crate) fn run(mut self, writer: &mut Writer) -> Report {
         let start = now();
@@ -210,7 +216,7 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
                 self.note_silence();
                 self.last = Some(now());
             }
-            if !matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(..)) {
+            if !matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(..) | Outcome::NotSent) {
                 self.report.input_bytes += span;
             }
             self.note_outcome(&record, number, None, outcome);

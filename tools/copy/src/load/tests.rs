@@ -9,9 +9,10 @@ use haystack_client::{
     Answer, ClusterId, Connection, Effect, Error, Expect, GroupId, LogIndex, Refusal, Ticket, Version,
     Versioned, Wait, Write,
 };
-use haystack_wire::ids::{HistoryId, SessionId};
-use haystack_wire::message::data::Verdict;
+use haystack_wire::ids::{HistoryId, SessionId, Slot};
+use haystack_wire::message::data::{Action, Op, OpResult, Verdict};
 use haystack_wire::rng::Rng;
+use haystack_wire::slot::SLOTS;
 use haystack_wire::unlisted_variant;
 use serde_json::json;
 
@@ -41,6 +42,8 @@ struct Faults {
     mute: bool,
     /// The socket fails once this many operations have been submitted.
     broken: Option<u64>,
+    /// The client knows the partitions, and strings share transactions.
+    has_map: bool,
 }
 
 /// A cluster in memory that answers in any order, and may lose answers.
@@ -51,8 +54,8 @@ struct Fake {
     /// Writes that changed something, in order.
     applied: Vec<(Bytes, Bytes)>,
     pending: Vec<(u64, Request)>,
-    /// The writes whose answer was lost, by operation number, each with its effect or `None` if it was not applied.
-    lost: BTreeMap<u64, (Write, Option<Effect>)>,
+    /// The writes whose answer was lost, by operation number, each with its answer or `None` if it was not applied.
+    lost: BTreeMap<u64, (Vec<Write>, Option<Answer>)>,
     /// The collections that are written, but not acknowledged yet.
     transactions: Vec<u64>,
     next: u64,
@@ -103,22 +106,35 @@ impl Fake {
         Effect::Written
     }
 
-    fn answer(&mut self, number: u64, operation: Request) -> Result<Answer, Error> {
+    /// Applies a plain write, or the puts of a transaction.
+    fn apply_all(&mut self, number: u64, writes: &[Write]) -> Answer {
         let at = Version { group: GROUP, index: LogIndex(number) };
+        if let [write] = writes {
+            return Answer::Applied { at, effect: self.apply(write) };
+        }
+        writes.iter().for_each(|write| drop(self.apply(write)));
+        Answer::Executed { at, verdict: Verdict::Then(vec![OpResult::Done { previous: None }; writes.len()]) }
+    }
+
+    fn answer(&mut self, number: u64, operation: Request) -> Result<Answer, Error> {
         match operation {
-            Request::Write(write) => self.answer_write(number, write),
+            Request::Write(write) => self.answer_writes(number, vec![write]),
+            Request::Commit(commit) => {
+                let put = |Op { key, action }| match action {
+                    Action::Put { value, .. } => Write::Put { key, value },
+                    other => panic!("{other:?}"),
+                };
+                self.answer_writes(number, commit.transaction.then.into_iter().map(put).collect())
+            }
             Request::Resolve(..) if self.faults.mute => Err(Error::Timeout(Wait::Answer(GROUP))),
             Request::Resolve(ticket, _) if self.rng.chance(self.faults.expired) => {
                 self.lost.remove(&ticket.seq);
                 Ok(Answer::Expired)
             }
             Request::Resolve(ticket, _) => match self.lost.remove(&ticket.seq) {
-                Some((_, Some(effect))) => Ok(Answer::Applied { at, effect }),
+                Some((_, Some(answer))) => Ok(answer),
                 // The delayed write arrives and is applied just before the `Resolve` would have ruled it out.
-                Some((write, None)) if self.rng.chance(0.3) => {
-                    let effect = self.apply(&write);
-                    Ok(Answer::Applied { at, effect })
-                }
+                Some((writes, None)) if self.rng.chance(0.3) => Ok(self.apply_all(number, &writes)),
                 _ => Ok(Answer::NeverApplies),
             },
             Request::Get { key, .. } => {
@@ -128,9 +144,9 @@ impl Fake {
         }
     }
 
-    fn answer_write(&mut self, number: u64, write: Write) -> Result<Answer, Error> {
-        let key = write.key();
-        if key == "too large" {
+    fn answer_writes(&mut self, number: u64, writes: Vec<Write>) -> Result<Answer, Error> {
+        let key = writes[0].key();
+        if writes.iter().any(|write| write.key() == "too large") {
             return Err(Error::Refused(Refusal::TooLarge { limit: 3 }));
         }
         if let Some((from, refusal)) = &self.faults.end
@@ -144,19 +160,18 @@ impl Fake {
         let session = SessionId { group: GROUP, index: LogIndex(1) };
         let ticket = Ticket { cluster: ClusterId([7; 16]), session, seq: number, key: key.clone() };
         if self.rng.chance(self.faults.lost) {
-            let effect = self.rng.chance(0.5).then(|| self.apply(&write));
-            self.lost.insert(number, (write, effect));
+            let answer = self.rng.chance(0.5).then(|| self.apply_all(number, &writes));
+            self.lost.insert(number, (writes, answer));
             return Err(Error::Unknown(ticket));
         }
         if self.rng.chance(self.faults.expired) {
             let maybe_applied = self.rng.chance(0.7);
             if maybe_applied && self.rng.chance(0.5) {
-                self.apply(&write);
+                self.apply_all(number, &writes);
             }
             return Err(Error::SessionExpired { ticket, maybe_applied });
         }
-        let effect = self.apply(&write);
-        Ok(Answer::Applied { at: Version { group: GROUP, index: LogIndex(number) }, effect })
+        Ok(self.apply_all(number, &writes))
     }
 }
 
@@ -166,7 +181,7 @@ impl Pipe for Fake {
     fn send(&mut self, request: Request) -> Result<u64, Error> {
         self.next += 1;
         match request {
-            Request::Commit(commit) => {
+            Request::Commit(commit) if matches!(commit.transaction.then[0].action, Action::Edit(_)) => {
                 assert!(self.pending.is_empty(), "strings are still in flight");
                 self.apply(&Write::Put {
                     key: commit.transaction.then[0].key.clone(),
@@ -178,6 +193,10 @@ impl Pipe for Fake {
         }
         self.most = self.most.max(self.pending.len());
         Ok(self.next)
+    }
+
+    fn partitions(&mut self) -> Vec<Slot> {
+        if self.faults.has_map { vec![Slot(0), Slot(SLOTS / 2)] } else { Vec::new() }
     }
 
     fn connection(&mut self) -> &mut Connection {
@@ -226,7 +245,9 @@ fn load(text: impl Into<Vec<u8>>, seed: u64, faults: Faults) -> (Report, Fake, V
     let (sender, input) = channel();
     batches.into_iter().for_each(|batch| sender.send(batch).unwrap());
     drop(sender);
-    let report = Loader::new(&mut fake, input, &mut told).run(&mut Writer::new(Mode::Overwrite));
+    let has_map = fake.faults.has_map;
+    let loader = Loader::new(&mut fake, input, &mut told);
+    let report = if has_map { loader.in_bundles() } else { loader }.run(&mut Writer::new(Mode::Overwrite));
     assert!(fake.pending.is_empty() || fake.faults.broken.is_some(), "strings are still in flight");
     (report, fake, told.0)
 }
@@ -252,7 +273,7 @@ fn stored(fake: &Fake) -> BTreeMap<String, String> {
 fn every_line_is_written_exactly_once_despite_lost_replies() {
     let (text, expected) = file(2000);
     for seed in 0..30 {
-        let faults = Faults { lost: 0.2, expired: 0.1, ..Faults::default() };
+        let faults = Faults { lost: 0.2, expired: 0.1, has_map: seed % 2 == 1, ..Faults::default() };
         let (report, fake, _) = load(text.clone(), seed, faults);
         assert_eq!(report.exit(None), Exit::Done, "seed {seed}: {report:?}");
         assert_eq!((report.lines, fake.applied.len()), (2000, 2000), "seed {seed}");
@@ -292,6 +313,19 @@ fn lines_are_pipelined_up_to_the_limit() {
     let (report, fake, _) = load(text, 1, Faults::default());
     assert_eq!((report.lines, report.bytes, report.input_bytes), (20_000, 88_890, 108_890));
     assert!((1000..=4096).contains(&fake.most), "{}", fake.most);
+}
+
+#[test]
+fn short_lines_share_transactions_and_a_refused_one_fails_alone() {
+    let faults = Faults { has_map: true, ..Faults::default() };
+    let text: String = (0..20_000).map(|number| format!("{number}\n")).collect();
+    let (report, fake, _) = load(text, 1, faults.clone());
+    assert_eq!((report.lines, fake.applied.len()), (20_000, 20_000));
+    assert!(fake.next < 200, "{} requests", fake.next);
+
+    let line = |number| if number == 50 { "too large\n".to_owned() } else { format!("{number}\n") };
+    let (report, fake, told) = load((1..=100).map(line).collect::<String>(), 1, faults);
+    assert_eq!((report.lines, fake.applied.len(), told), (99, 99, vec![50]));
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub fn write_all(
         let reader = scope.spawn(move || read(chunks, selection, resumed, interrupted, &sender));
         let mut writer = Writer::for_backup(Mode::InPlace);
         writer.unacked = is_origin.then(Unacked::default);
-        let report = Loader::new(connection, receiver, &mut progress).run(&mut writer);
+        let report = Loader::new(connection, receiver, &mut progress).in_bundles().run(&mut writer);
         (report, reader.join().expect("the reader does not panic"))
     });
     if let Some(stop) = report.stop {

@@ -29,8 +29,10 @@ use crate::lines::Record;
 const PUT_ATTEMPTS_MAX: u32 = 16;
 /// The same for a transaction, which is also retried after timeouts during which nothing was written.
 const TRANSACTION_ATTEMPTS_MAX: u32 = 4;
+/// A longer record gains little from sharing a transaction.
+const SHARED_BYTES_MAX: usize = 16 << 10;
 
-fn settled(answer: Answer) -> Settled<Answer> {
+pub(super) fn settled(answer: Answer) -> Settled<Answer> {
     match answer {
         Answer::NeverApplies => Settled::NeverApplies,
         Answer::Expired => Settled::Expired,
@@ -79,7 +81,7 @@ pub(crate) struct Flight<'a> {
     /// The number of records that the pipeline had written at the latest request.
     pub(super) written_before: u64,
     /// Set while an unknown outcome is being resolved.
-    resolving: Option<Ticket>,
+    pub(super) resolving: Option<Ticket>,
     attempts: u32,
 }
 
@@ -102,6 +104,11 @@ impl<'a> Flight<'a> {
         matches!(self.stage, Stage::Transaction(..))
     }
 
+    /// Whether a record that has not begun is short, and one operation writes it.
+    pub(super) fn may_share(&self) -> bool {
+        self.draft.is_none() && self.record.bytes() <= SHARED_BYTES_MAX
+    }
+
     pub(super) fn request(&self) -> Request {
         let key = self.record.key.clone();
         let value = self.record.value.clone();
@@ -110,7 +117,11 @@ impl<'a> Flight<'a> {
                 return Request::Resolve(ticket, Form::Transaction);
             }
             (Some(ticket), _) => return Request::Resolve(ticket, Form::Plain),
-            (_, Stage::Transaction(mode, ttl_ms)) => return self.transaction(*mode, ttl_ms),
+            _ if let Some(draft) = self.checked_draft() => {
+                let keys = vec![Wanted { key: draft.key.clone(), needs_value: false }];
+                return Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
+            }
+            (_, Stage::Transaction(..)) => return self.transaction().into(),
             (_, Stage::Read) => return Request::Get { key, stale: false },
             (_, Stage::Put) => Write::Put { key, value },
             (_, Stage::Swap(at)) => {
@@ -124,13 +135,13 @@ impl<'a> Flight<'a> {
         }
     }
 
-    fn transaction(&self, mode: Mode, ttl_ms: Ttl<'_>) -> Request {
-        if let Some(draft) = self.checked_draft() {
-            let keys = vec![Wanted { key: draft.key.clone(), needs_value: false }];
-            return Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
-        }
+    /// The next write as a transaction, unless it is a CAS.
+    pub(super) fn transaction(&self) -> Transaction {
         let record @ Record { key, value, .. } = &*self.record;
-        let expiry = Expiry::of(ttl_ms(record), record.date);
+        let (mode, expiry) = match &self.stage {
+            Stage::Transaction(mode, ttl_ms) => (*mode, Expiry::of(ttl_ms(record), record.date)),
+            _ => (Mode::Overwrite, Expiry::of(record.ttl_ms, None)),
+        };
         let mut transaction = match (self.parts.front(), &self.draft) {
             (None, _) => Transaction::single(key.clone(), Action::Put { value: value.clone(), expiry }),
             (Some(part), None) => Transaction::single(key.clone(), draft::edit(part, Base::Empty, expiry)),
@@ -138,7 +149,7 @@ impl<'a> Flight<'a> {
         };
         let tests = (mode == Mode::Keep).then_some(Test::Absent).into_iter().chain(self.condition.clone());
         transaction.conditions.extend(tests.map(|test| Condition { key: key.clone(), test }));
-        transaction.into()
+        transaction
     }
 
     /// The draft, if the current request checks its members.

@@ -1,14 +1,17 @@
 //! Keeps many records in flight: submits their requests, dispatches the replies, and applies back-pressure.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::Hash;
 use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::core::data::Request;
 use haystack_client::{Answer, Connection, Error, OpId};
+use haystack_wire::ids::Slot;
+use haystack_wire::slot::slot_of;
 
 use super::Outcome;
+use super::bundle::{Bundle, Next};
 use super::flight::{Flight, Step};
 use crate::lines::Record;
 
@@ -20,6 +23,8 @@ pub(crate) trait Pipe {
     type Id: Copy + Eq + Hash;
     fn send(&mut self, request: Request) -> Result<Self::Id, Error>;
     fn receive(&mut self, wait: Duration) -> Result<Option<Completion<Self::Id>>, Error>;
+    /// The first slot of each partition, in order. Empty if they are unknown.
+    fn partitions(&mut self) -> Vec<Slot>;
     /// The connection for blocking requests. They discard other replies, so no record may be in flight.
     fn connection(&mut self) -> &mut Connection;
 }
@@ -33,6 +38,10 @@ impl Pipe for Connection {
 
     fn receive(&mut self, wait: Duration) -> Result<Option<Completion<OpId>>, Error> {
         Ok(self.completion(wait)?.map(|done| (done.op, done.outcome, done.attempts)))
+    }
+
+    fn partitions(&mut self) -> Vec<Slot> {
+        self.map().iter().flat_map(|map| &map.partitions).map(|partition| partition.first).collect()
     }
 
     fn connection(&mut self) -> &mut Connection {
@@ -50,7 +59,13 @@ pub(crate) struct Window {
 pub(crate) struct Pipeline<'a, P: Pipe, T> {
     pub(crate) pipe: &'a mut P,
     window: Window,
+    /// Whether short records share transactions. If not, each has its own ticket.
+    pub(crate) uses_bundles: bool,
     flights: HashMap<P::Id, (T, Flight<'a>)>,
+    bundles: HashMap<P::Id, Bundle<'a, T>>,
+    /// The records that have started since the last poll, and may share a bundle.
+    unsent: Vec<(T, Flight<'a>)>,
+    /// The keys of all these records.
     keys: HashSet<Bytes>,
     bytes: usize,
     written: u64,
@@ -69,7 +84,10 @@ impl<'a, P: Pipe, T: Copy + Ord> Pipeline<'a, P, T> {
         Self {
             pipe,
             window,
+            uses_bundles: false,
             flights: HashMap::new(),
+            bundles: HashMap::new(),
+            unsent: Vec::new(),
             keys: HashSet::new(),
             bytes: 0,
             written: 0,
@@ -81,11 +99,11 @@ impl<'a, P: Pipe, T: Copy + Ord> Pipeline<'a, P, T> {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.flights.is_empty()
+        self.keys.is_empty()
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.flights.len() >= self.window.records || self.bytes >= self.window.bytes
+        self.keys.len() >= self.window.records || self.bytes >= self.window.bytes
     }
 
     /// Whether the record's key is in flight. It must then wait, because concurrent writes are unordered.
@@ -97,19 +115,80 @@ impl<'a, P: Pipe, T: Copy + Ord> Pipeline<'a, P, T> {
     pub(crate) fn start(&mut self, tag: T, flight: Flight<'a>, outcome: Option<Outcome>) {
         self.keys.insert(flight.record.key.clone());
         self.bytes += flight.record.bytes();
-        self.follow(tag, flight, outcome.map_or(Step::Continue, Step::End));
+        match outcome {
+            None if self.uses_bundles && flight.may_share() => self.unsent.push((tag, flight)),
+            outcome => self.follow(tag, flight, outcome.map_or(Step::Continue, Step::End)),
+        }
     }
 
     /// Handles one reply, and returns whether one arrived within `wait`.
     pub(crate) fn poll(&mut self, wait: Duration) -> bool {
+        if !self.unsent.is_empty() {
+            self.send_unsent();
+            if self.is_idle() {
+                return false;
+            }
+        }
         let received = self.pipe.receive(wait).inspect_err(|error| self.abort(error));
         let Ok(Some((id, reply, attempts))) = received else { return false };
+        self.retries += u64::from(attempts.saturating_sub(1));
         if let Some((tag, mut flight)) = self.flights.remove(&id) {
-            self.retries += u64::from(attempts.saturating_sub(1));
             let step = flight.step(reply, self.written);
             self.follow(tag, flight, step);
+        } else if let Some(bundle) = self.bundles.remove(&id) {
+            self.follow_bundle(bundle, reply);
         }
         true
+    }
+
+    /// Sends the unsent records, in bundles for each partition. An outdated map makes a bundle slower, but not wrong.
+    fn send_unsent(&mut self) {
+        let partitions = self.pipe.partitions();
+        let mut bundles = BTreeMap::new();
+        for (tag, mut flight) in std::mem::take(&mut self.unsent) {
+            if partitions.is_empty() || self.is_stopped {
+                self.send_alone(tag, flight);
+                continue;
+            }
+            let slot = slot_of(&flight.record.key);
+            let bundle =
+                bundles.entry(partitions.partition_point(|first| *first <= slot)).or_insert_with(Bundle::new);
+            flight.written_before = self.written;
+            bundle.push(tag, flight);
+            if bundle.is_full() {
+                self.send_bundle(std::mem::replace(bundle, Bundle::new()));
+            }
+        }
+        bundles.into_values().for_each(|bundle| self.send_bundle(bundle));
+    }
+
+    fn send_alone(&mut self, tag: T, flight: Flight<'a>) {
+        self.follow(tag, flight, if self.is_stopped { Step::End(Outcome::NotSent) } else { Step::Continue });
+    }
+
+    fn send_bundle(&mut self, bundle: Bundle<'a, T>) {
+        if bundle.flights.len() < 2 {
+            return bundle.flights.into_iter().for_each(|(tag, flight)| self.send_alone(tag, flight));
+        }
+        match self.pipe.send(bundle.request()) {
+            Ok(id) => drop(self.bundles.insert(id, bundle)),
+            Err(error) => self.follow_bundle(bundle, Err(error)),
+        }
+    }
+
+    fn follow_bundle(&mut self, bundle: Bundle<'a, T>, reply: Result<Answer, Error>) {
+        match bundle.step(reply, self.written) {
+            Next::Settle(bundle) => {
+                self.settled += 1;
+                self.send_bundle(bundle);
+            }
+            Next::Separate(flights) => {
+                flights.into_iter().for_each(|(tag, flight)| self.send_alone(tag, flight))
+            }
+            Next::Steps(steps) => {
+                steps.into_iter().for_each(|(tag, flight, step)| self.follow(tag, flight, step))
+            }
+        }
     }
 
     fn follow(&mut self, tag: T, mut flight: Flight<'a>, step: Step) {
@@ -137,6 +216,7 @@ impl<'a, P: Pipe, T: Copy + Ord> Pipeline<'a, P, T> {
     /// After a socket failure, every record in flight may have been written.
     fn abort(&mut self, error: &Error) {
         let mut flights = Vec::from_iter(std::mem::take(&mut self.flights).into_values());
+        flights.extend(self.bundles.drain().flat_map(|(_, bundle)| bundle.flights));
         flights.sort_by_key(|(tag, _)| *tag);
         for (tag, flight) in flights {
             self.end(tag, flight, Outcome::Unknown(None, error.clone()));
