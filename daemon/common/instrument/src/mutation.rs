@@ -383,6 +383,8 @@ mutations! {
         UncertainBatchRepeated,
         /// When an optimistic transaction commits only the first commands of a pipeline, the others are dropped.
         PipelineTailDropped,
+        /// A commit may end in the middle of a transaction that shares its unit with other commands.
+        MergedTransactionCut,
         /// Pipelined reads of several partitions are answered without a check that their values existed together.
         PipelinedReadsUnvalidated,
         /// A write across partitions locks keys without checking that all its partitions are available.

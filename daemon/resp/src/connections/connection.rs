@@ -163,7 +163,9 @@ impl Connection {
                     self.trace.restart(&shared.resends, &self.session, &self.arrival, &self.life);
                     self.arrival.restart(shared.now);
                 }
-                if matches!(self.awaited, Some(Awaited::Unit(Form::Run(_)))) && self.input.is_empty() {
+                if matches!(self.awaited, Some(Awaited::Unit(Form::Run(_) | Form::Exec(_))))
+                    && self.input.is_empty()
+                {
                     self.flights.is_shared = true;
                     self.output.is_urgent = true;
                 }
@@ -188,7 +190,7 @@ impl Connection {
 
     /// Whether the current command arrived by itself, and not in a pipeline.
     pub(super) fn is_lone_command(&self) -> bool {
-        self.arrival.replies == 0 && self.run.len() <= 1 && self.input.is_empty()
+        self.arrival.replies == 0 && !self.run.goes_beyond(1) && self.input.is_empty()
     }
 
     /// Sets the deadline of a command that starts now. The time for which it was held counts, as it does for the client.
@@ -217,14 +219,26 @@ impl Connection {
         }
     }
 
-    /// Counts a reply, and returns whether the client gets it.
+    /// Answers a command that was queued in a transaction. It counts only when that runs.
+    pub(super) fn reply_queued(&mut self) {
+        if self.takes_reply() {
+            Reply::Status("QUEUED".into()).encode(self.session.protocol, self.output.buffer());
+        }
+    }
+
+    /// Counts a reply for its command, and returns whether the client gets it.
     #[inline]
     pub(super) fn account_for(&mut self, reply: &Reply) -> bool {
-        self.arrival.replies += 1;
         if let Reply::Refused(error) = reply {
             self.running.note_refusal(error, self.session.client.addresses.1);
         }
         self.running.note_reply(reply);
+        self.takes_reply()
+    }
+
+    #[inline]
+    const fn takes_reply(&mut self) -> bool {
+        self.arrival.replies += 1;
         if self.session.muted_replies > 0 {
             self.session.muted_replies -= 1;
             return false;
@@ -241,7 +255,7 @@ impl Connection {
         self.intake = None;
         self.input.held = None;
         self.login = Login::default();
-        self.run.clear();
+        self.run.close();
         self.session.monitor = None;
         self.session.end_transaction();
     }

@@ -12,6 +12,7 @@ mod monitoring;
 mod moves;
 mod resends;
 mod running;
+mod runs;
 mod transaction;
 mod turn;
 
@@ -19,13 +20,13 @@ use std::mem::take;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use haystack_commands::blocking::Blocking;
 use haystack_commands::context::{check_flush_mode, integer};
 use haystack_commands::native::{Native, Output};
 use haystack_commands::op::Op;
-use haystack_commands::protocol::{OK, Parsed, Reply, size_of_words};
+use haystack_commands::protocol::{OK, Reply};
 use haystack_commands::table::{Alone, Command, Kind, Local};
 
+use self::runs::as_blocking;
 use super::admin::{as_slow_log, needs_census, set_policy, sets_only, survey_for};
 use super::connection::{Awaited, Connection};
 use super::pipeline::Request;
@@ -36,10 +37,6 @@ use super::work::{Form, Work};
 use crate::execution::keyspace::Keyspace;
 use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::{self, Step, Unit};
-
-fn as_blocking(step: &Step) -> Option<Blocking> {
-    if let Step::Op(Op::Family(request)) = step { Blocking::of(request) } else { None }
-}
 
 impl Connection {
     /// Handles one request. An `Err` is sent to the client as the reply. The words are taken if they are needed later.
@@ -52,7 +49,7 @@ impl Connection {
         let command = self.admit(shared, words)?;
         if self.session.is_in_transaction() && command.is_queued() {
             self.queue(shared, command, take(words)).inspect_err(|_| self.session.abort_transaction())?;
-            self.reply(&Reply::Status("QUEUED".into()));
+            self.reply_queued();
         } else if self.must_wait(shared, command, words, (position, is_resumed))? {
             // The request is dispatched again after its wait.
         } else if !matches!(command.kind, Kind::Data(_) | Kind::Eval { .. }) {
@@ -119,6 +116,7 @@ impl Connection {
                 self.session.reset(shared.logins.default_user(self.session.port));
                 return Ok(Some(Reply::Status("RESET".into())));
             }
+            Kind::Exec if self.begin_run_with_transaction(shared, command, position) => {}
             Kind::Exec => self.begin_transaction(shared, position)?,
             Kind::Quit => {
                 self.close(None);
@@ -157,52 +155,6 @@ impl Connection {
             self.begin(shared, Work::Unit(unit, Form::Single), position);
         }
         Ok(())
-    }
-
-    /// Starts a run of pipelined commands with `step`, and adds the commands that follow it in the input.
-    fn begin_run(&mut self, shared: &mut Shared, step: Step, position: u64) {
-        if let Some(failure) = self.refusal(shared, position) {
-            return self.fail(shared, &Form::Single, &failure);
-        }
-        if let Some(command) = as_blocking(&step) {
-            return self.start(shared, Work::Blocking(Box::new(command)));
-        }
-        self.run.push(step, self.running_bytes);
-        self.run.has_deadline = true;
-        self.extend_run(shared);
-    }
-
-    /// Adds the commands that follow in the input to the run.
-    fn extend_run(&mut self, shared: &mut Shared) {
-        // While a slot is redirected, each command must be checked for that slot.
-        while self.run.has_room()
-            && self.knowledge.redirected_slot(shared.now).is_none()
-            && let Some(request) = self.next_request(&shared.memory, &mut shared.stats.own)
-        {
-            match (self.following_step(shared, &request), request) {
-                (Some((command, step)), Request { parsed: Ok(Parsed::Request(words)), .. }) => {
-                    self.run.push(step, size_of_words(&words));
-                    self.show_command(shared, command, &words);
-                    self.running.push(command, words);
-                }
-                (_, request) => return self.input.held = Some(request),
-            }
-        }
-    }
-
-    /// The command and the step of a request, if it is valid and can join a run.
-    fn following_step(&mut self, shared: &mut Shared, request: &Request) -> Option<(&'static Command, Step)> {
-        let Ok(Parsed::Request(words)) = &request.parsed else { return None };
-        if self.trace.is_resent(request.position) {
-            return None;
-        }
-        let command = self.session.admit(shared.context(&self.session), words).ok()?;
-        if !matches!(command.kind, Kind::Data(_) | Kind::Eval { .. }) {
-            return None;
-        }
-        let step = self.step(shared, command, words).ok()?;
-        let may_join = as_blocking(&step).is_none() && self.cache.may_track_together(self.run.get(0)?, &step);
-        may_join.then_some((command, step))
     }
 
     fn unit(&self, steps: Vec<Step>) -> Unit {

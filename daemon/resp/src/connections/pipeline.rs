@@ -2,7 +2,7 @@
 //!
 //! A longer unit saves round trips. The commands stay in the run until they are answered.
 //!
-//! Consecutive commands and scripts share a unit if they lie in one partition. A unit across partitions costs two
+//! Consecutive commands, scripts and transactions share a unit if they lie in one partition. A unit across partitions costs two
 //! requests per partition. It is used if that makes fewer requests, or if the gateway is nearly idle and it saves round
 //! trips.
 //!
@@ -13,22 +13,26 @@
 mod arrival;
 mod flights;
 mod input;
+mod layout;
 mod life;
 mod output;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::ops::RangeBounds;
+use std::ops::{Range, RangeBounds};
 
+use haystack_commands::protocol::size_of_words;
 use haystack_wire::message::directory::PartitionMap;
 
 pub(super) use self::arrival::{Arrival, PIECE_BYTES_MIN, PIECE_GAP_MAX};
 pub(super) use self::flights::{Early, Flights};
 pub(super) use self::input::{Input, Request};
+use self::layout::Layout;
+pub(super) use self::layout::Stepless;
 pub(super) use self::life::{Life, Stage};
 pub(super) use self::output::{KEPT_BYTES, Output};
 use crate::execution::health::Health;
 use crate::execution::span::Span;
-use crate::execution::unit::Step;
+use crate::execution::unit::{Kind, Step};
 
 /// A run of pipelined commands stops growing at these key and byte limits.
 const KEYS_MAX: usize = 1000;
@@ -36,7 +40,7 @@ const BYTES_MAX: usize = 512 << 10;
 /// The fewest switches between partitions at which merging saves time: for reads, and for writes.
 const READ_SWITCHES_MIN: usize = 2;
 const WRITE_SWITCHES_MIN: usize = 6;
-/// After a unit of up to this many commands has failed, they run one by one. A longer one is divided by this.
+/// After a unit of up to this many steps has failed, they run one by one. A longer one is divided by this.
 const DIVISOR: usize = 8;
 /// An empty run keeps room for this many commands.
 const KEPT_STEPS: usize = 4;
@@ -52,15 +56,23 @@ pub(super) struct Budget<'a> {
     pub(super) batches_reads: bool,
 }
 
+/// The memory of a request without a step.
+fn stepless_bytes(request: &Stepless) -> usize {
+    size_of::<Stepless>() + if let Stepless::Local(_, words) = request { size_of_words(words) } else { 0 }
+}
+
+/// Lengths and positions count steps. A transaction has one for each of its commands, and lies in one unit.
 #[derive(Debug, Default)]
 pub(super) struct Run {
-    /// Each command, with the bytes of its request.
+    /// Each step, with the bytes of its request.
     steps: VecDeque<(Step, usize)>,
+    pub(super) layout: Layout,
+    is_closed: bool,
     keys: usize,
     bytes: usize,
     /// Whether merging across partitions was found not to pay for this run.
     is_by_partition: bool,
-    /// For each failed unit that is being retried in parts, innermost last: how many commands of the run follow it, and
+    /// For each failed unit that is being retried in parts, innermost last: how many steps of the run follow it, and
     /// the length of its parts.
     divisions: Vec<(usize, usize)>,
     /// Whether the first command's timeout is already running.
@@ -70,8 +82,15 @@ pub(super) struct Run {
 }
 
 impl Run {
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.steps.is_empty()
+        !self.goes_beyond(0)
+    }
+
+    /// Whether any request follows the first `count` steps.
+    #[inline]
+    pub(super) fn goes_beyond(&self, count: usize) -> bool {
+        self.len() > count || self.layout.has_stepless_after(count) && !self.is_closed
     }
 
     pub(super) fn len(&self) -> usize {
@@ -101,21 +120,73 @@ impl Run {
         self.steps.push_back((step, bytes));
     }
 
-    pub(super) fn clear(&mut self) {
-        *self = Self::default();
+    /// Adds a transaction, which must have a step.
+    pub(super) fn push_transaction(&mut self, steps: Vec<Step>, mut bytes: usize) {
+        self.layout.push_transaction(self.len()..self.len() + steps.len());
+        steps.into_iter().for_each(|step| self.push(step, std::mem::take(&mut bytes)));
     }
 
-    /// Removes commands that have been answered.
+    pub(super) fn push_stepless(&mut self, request: Stepless) {
+        self.bytes += stepless_bytes(&request);
+        self.layout.push_stepless(self.len(), request);
+    }
+
+    /// Takes the next request without a step, if it precedes this step.
+    #[inline]
+    pub(super) fn pop_stepless(&mut self, before: usize) -> Option<Stepless> {
+        let request = self.layout.pop_stepless(before)?;
+        if !self.is_closed {
+            self.bytes -= stepless_bytes(&request);
+        }
+        self.shrink();
+        Some(request)
+    }
+
+    /// Empties the run for good. It keeps what the replies of the units in flight need.
+    pub(super) fn close(&mut self) {
+        *self = Self { layout: std::mem::take(&mut self.layout), is_closed: true, ..Self::default() };
+    }
+
+    /// Removes steps that have been answered.
     pub(super) fn remove(&mut self, count: usize) {
         for (step, bytes) in self.steps.drain(..count.min(self.len())) {
             step.for_each_key(|_, _| self.keys -= 1);
             self.bytes -= bytes;
         }
+        self.layout.advance(count);
         self.divisions.retain(|(following, _)| *following < self.steps.len());
         self.has_deadline = false;
+        self.shrink();
+    }
+
+    #[inline]
+    fn shrink(&mut self) {
         if self.is_empty() {
             self.steps.shrink_to(KEPT_STEPS);
+            self.layout.shrink_to(KEPT_STEPS);
         }
+    }
+
+    /// Whether the first `count` steps are one command or transaction.
+    #[inline]
+    pub(super) fn is_one_part(&self, count: usize) -> bool {
+        count <= self.layout.part_at(0).end
+    }
+
+    /// The commands and transactions of the first `count` steps.
+    pub(super) fn parts(&self, count: usize) -> Vec<Range<usize>> {
+        let next = |part: &Range<usize>| (part.end < count).then(|| self.layout.part_at(part.end));
+        std::iter::successors(Some(self.layout.part_at(0)), next).collect()
+    }
+
+    /// What these steps mean as a unit.
+    #[inline]
+    pub(super) fn kind(&self, Range { start, end }: Range<usize>) -> Kind {
+        if self.layout.part_at(start).end == end {
+            return Kind::Atomic(Vec::new());
+        }
+        let transactions = self.layout.transactions_from(start).take_while(|it| it.start < end);
+        Kind::Pipeline(transactions.map(|it| it.start - start..it.end - start).collect())
     }
 
     /// Whether a failed unit is being retried in parts.
@@ -123,7 +194,7 @@ impl Run {
         !self.divisions.is_empty()
     }
 
-    /// Retries the first `count` commands in smaller units, since one of them may have made the others fail. After a
+    /// Retries the first `count` steps in smaller units, since one of them may have made the others fail. After a
     /// timeout, the first command has no time for several attempts, and runs alone.
     pub(super) fn divide(&mut self, count: usize, is_timeout: bool) {
         self.divisions.push((self.len() - count, count.div_ceil(DIVISOR)));
@@ -131,7 +202,7 @@ impl Run {
         self.has_deadline = true;
     }
 
-    /// The commands of the next unit.
+    /// The steps of the next unit.
     pub(super) fn next_unit(
         &mut self,
         map: Option<&PartitionMap>,
@@ -143,7 +214,8 @@ impl Run {
             limit = self.range(..limit).take_while(|step| !step.writes()).count();
         }
         let count = map.filter(|_| limit > 1).map_or(1, |map| self.unit_len(map, limit, budget));
-        self.range(..count)
+        // The unit ends before a transaction that it cannot take whole, unless that is its first.
+        self.range(..self.layout.part_at(count).start.max(self.layout.part_at(0).end))
     }
 
     fn unit_len(&mut self, map: &PartitionMap, limit: usize, budget: Budget<'_>) -> usize {
@@ -159,7 +231,7 @@ impl Run {
         self.range(..limit).take_while(stays).count().max(1)
     }
 
-    /// Whether the first `count` commands should form one unit, whatever their partitions.
+    /// Whether the first `count` steps should form one unit, whatever their partitions.
     fn is_worth_merging(&self, map: &PartitionMap, count: usize, budget: Budget<'_>) -> bool {
         let are_reads = || self.range(..count).all(|step| step.as_read().is_some());
         let has_lost = budget.health.has_lost();

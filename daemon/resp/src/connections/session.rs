@@ -164,6 +164,23 @@ impl Session {
         }
     }
 
+    /// Whether a transaction is open, and would be neither large nor too large with one more command.
+    pub(super) fn stays_small(&self, words: &[Bytes], limits: &RequestLimits) -> bool {
+        self.multi().is_some_and(|multi| {
+            multi.bytes + size_of_words(words) <= limits.small_bytes.min(limits.bytes)
+                && multi.queued.len() < limits.commands
+        })
+    }
+
+    /// Adds a command to the open transaction, unless that is aborted.
+    pub(super) fn push_queued(&mut self, command: &'static Command, words: Vec<Bytes>) -> Option<&Multi> {
+        let multi = self.multi.as_mut().filter(|multi| !multi.is_aborted)?;
+        multi.bytes += size_of_words(&words);
+        multi.words += words.len();
+        multi.queued.push((command, words));
+        Some(multi)
+    }
+
     /// Returns whether the transaction is large.
     pub(super) fn queue(
         &mut self,
@@ -171,10 +188,7 @@ impl Session {
         words: Vec<Bytes>,
         limits: &RequestLimits,
     ) -> Result<bool, Reply> {
-        let Some(multi) = self.multi.as_mut().filter(|multi| !multi.is_aborted) else { return Ok(false) };
-        multi.bytes += size_of_words(&words);
-        multi.words += words.len();
-        multi.queued.push((command, words));
+        let Some(multi) = self.push_queued(command, words) else { return Ok(false) };
         let RequestLimits { bytes, commands, free_words, .. } = *limits;
         if multi.bytes - multi.words.min(free_words) * size_of::<Bytes>() > bytes
             || multi.queued.len() > commands

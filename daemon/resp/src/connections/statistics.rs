@@ -107,7 +107,7 @@ impl Statistics {
     #[cold]
     fn sample(&mut self, now: Instant, running: &Running, session: &Session) {
         let mut recent = self.recent.write();
-        self.sampler.choose(now, running.answered(), |Begun { command, words }, weight| {
+        self.sampler.choose(now, running.answered(), |Begun { command, words, .. }, weight| {
             recent.add_client(now, session, weight);
             if !words.is_empty() {
                 for name in command.keys(words).take(SAMPLED_KEYS_MAX) {
@@ -129,7 +129,7 @@ impl Statistics {
             others = commands.len().saturating_sub(1);
             commands = suspects(commands);
         }
-        for Begun { command, words } in &commands[commands.len().saturating_sub(log.length())..] {
+        for Begun { command, words, .. } in &commands[commands.len().saturating_sub(log.length())..] {
             let mut words = match (&words[..], &running.large) {
                 ([], Some((large, abridged))) if *large == command.index => abridged.clone(),
                 ([], _) => vec![Bytes::from(command.name)],

@@ -28,7 +28,7 @@ pub(super) enum Work {
 #[derive(Debug)]
 pub(super) enum Form {
     Single,
-    /// This many commands from the front of the pipeline.
+    /// This many steps from the front of the run.
     Run(usize),
     Exec(Loads),
     Watch,

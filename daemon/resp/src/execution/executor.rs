@@ -33,6 +33,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_instrument::mutate;
 use haystack_wire::Instant;
 use haystack_wire::time::earliest;
 
@@ -136,6 +137,7 @@ impl Executor {
 
     pub(crate) fn submit(&mut self, backend: &mut Backend, mut unit: Unit) {
         unit.submitted = backend.now;
+        mutate!(backend, MergedTransactionCut => let unit = mutations::without_transactions(unit));
         self.admit(backend, unit);
     }
 

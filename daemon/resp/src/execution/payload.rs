@@ -1,6 +1,7 @@
 //! Encodes a forwarded unit (docs/internals/redis.md#forwarding). Only the same release decodes it, so the format may change.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +25,7 @@ pub(super) const FORWARDED_BYTES_MAX: usize = 256 << 10;
 /// A longer script travels as its hash, until the executor asks for it.
 const INLINE_SOURCE_BYTES_MAX: usize = 512;
 /// Begins every payload. Raise the number if the format of payloads or reports changes while the version does not.
-const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "/6\0");
+const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "/7\0");
 
 #[derive(Serialize, Deserialize)]
 enum SentStep<'a> {
@@ -52,7 +53,7 @@ struct SentWatch(Bytes, Option<(u32, u64)>, u64);
 #[derive(Serialize, Deserialize)]
 enum SentKind {
     Atomic(Vec<SentWatch>),
-    Pipeline,
+    Pipeline(Box<[Range<usize>]>),
     /// The milliseconds for which the attempt may linger.
     Lingering(u8),
 }
@@ -72,14 +73,14 @@ pub(super) fn pack(now: Instant, unit: &Unit, terms: &Terms, with_sources: bool)
         }
         Step::Reply(_) => SentStep::Answered,
     });
-    let kind = match unit.kind {
+    let kind = match &unit.kind {
         Kind::Atomic(_) | Kind::Watch => {
             let sent = |Watch { key, version, at }: &Watch| {
                 SentWatch(key.clone(), version.map(|it| (it.group.0, it.index.0)), at.0)
             };
             SentKind::Atomic(unit.watches().iter().map(sent).collect())
         }
-        Kind::Pipeline => SentKind::Pipeline,
+        Kind::Pipeline(transactions) => SentKind::Pipeline(transactions.clone()),
         Kind::Lingering(at) => {
             SentKind::Lingering(at.saturating_since(now).as_millis().try_into().unwrap_or(u8::MAX))
         }
@@ -130,7 +131,7 @@ pub(super) fn unpack(
             };
             Kind::Atomic(watches.into_iter().map(watch).collect())
         }
-        SentKind::Pipeline => Kind::Pipeline,
+        SentKind::Pipeline(transactions) => Kind::Pipeline(transactions),
         SentKind::Lingering(ms) => Kind::Lingering(after(ms.into())),
     };
     let steps = steps.into_iter().map(step).collect::<Result<_, _>>()?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -106,8 +107,9 @@ pub(crate) struct BulkState {
 pub(crate) enum Kind {
     /// One command, script or transaction, with the keys that the transaction watches.
     Atomic(Vec<Watch>),
-    /// Independent commands, which are merged only to save round trips.
-    Pipeline,
+    /// Independent commands and transactions, which are merged only to save round trips. The ranges are the steps of
+    /// each transaction, in order.
+    Pipeline(Box<[Range<usize>]>),
     /// A `WATCH`, which returns [`Done::Watches`].
     Watch,
     /// A blocking pop's attempt, which may stay parked for a push until this time.
@@ -201,7 +203,7 @@ pub(crate) struct Unit {
 
 #[derive(Debug)]
 pub(crate) enum Done {
-    /// One reply per step. A pipeline may have fewer, and its other steps then had no effect.
+    /// One reply per step. A pipeline may end before a command or a transaction, and the rest then had no effect.
     Replies(Vec<Reply>),
     /// One large reply, in chunks.
     Encoded(Vec<Bytes>),
@@ -350,7 +352,21 @@ impl Unit {
     }
 
     pub(super) const fn is_pipeline(&self) -> bool {
-        matches!(self.kind, Kind::Pipeline)
+        matches!(self.kind, Kind::Pipeline(_))
+    }
+
+    /// The first step of the transaction to which a step belongs. `None` for a command of a pipeline.
+    #[inline]
+    pub(super) fn transaction_start(&self, step: usize) -> Option<usize> {
+        let Kind::Pipeline(transactions) = &self.kind else { return Some(0) };
+        let next = transactions.get(transactions.partition_point(|it| it.end <= step))?;
+        next.contains(&step).then_some(next.start)
+    }
+
+    /// Whether a commit may end before this step.
+    #[inline]
+    pub(super) fn may_end_before(&self, step: usize) -> bool {
+        self.transaction_start(step).is_none_or(|start| start == step)
     }
 
     pub(super) const fn lingers_until(&self) -> Option<Instant> {

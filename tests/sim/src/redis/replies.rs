@@ -6,7 +6,7 @@ use super::call::WriteOutcome;
 use crate::check::{Property, Violation};
 
 #[track_caller]
-pub(super) fn unexpected(reply: &Reply) -> Violation {
+pub(crate) fn unexpected(reply: &Reply) -> Violation {
     let checker = std::panic::Location::caller();
     Violation::new(Property::Integrity, format!("unexpected Redis reply at {checker}: {reply:?}"))
 }

@@ -48,6 +48,7 @@ pub(crate) async fn work(mut io: Connection) -> Check {
             }
             Some(2) if io.dice.chance(250_000) => read_group_in_order(&mut io).await?,
             Some(2) => group(&mut io).await?,
+            Some(3) if io.dice.chance(150_000) => share_connection(&mut io).await?,
             Some(3) if io.dice.chance(600_000) => transfer(&mut io).await?,
             Some(3) => drop(read_bank(&mut io).await?),
             _ => scan(&mut io).await?,
@@ -207,6 +208,43 @@ async fn transfer(io: &mut Connection) -> Check {
         io.ledger().count("watches_fired");
     }
     fate(&reply).map(drop)
+}
+
+/// Pipelines the transactions of several callers, which transfer or read the balances, with passive commands between them.
+async fn share_connection(io: &mut Connection) -> Check {
+    let mut callers = Vec::new();
+    for _ in 0..io.dice.range(2, 6) {
+        let mut accounts = command(ACCOUNTS);
+        io.dice.shuffle(&mut accounts);
+        let debit = command(&format!("DECR {}", accounts[0]));
+        let queued = match io.dice.below(3) {
+            0 => accounts.iter().map(|key| command(&format!("GET {key}"))).collect(),
+            1 => vec![debit, command(&format!("INCR {}", accounts[1]))],
+            _ => vec![debit, script("EVAL", INCREMENT, &format!("1 {} 1", accounts[1]))],
+        };
+        let passive = io.dice.coin().then(|| command("SELECT 0"));
+        callers.push((queued, passive));
+    }
+    let commands = callers.iter().flat_map(|(queued, passive)| {
+        [command("MULTI")].into_iter().chain(queued.clone()).chain([command("EXEC")]).chain(passive.clone())
+    });
+    let mut replies = io.pipeline(commands.collect()).await?.into_iter();
+    let mut next = || replies.next().expect("each command has a reply");
+    let expect = |reply: Reply, status: &'static str| {
+        if reply == Reply::Status(status.into()) { Ok(()) } else { Err(unexpected(&reply)) }
+    };
+    for (queued, passive) in callers {
+        expect(next(), "OK")?;
+        queued.iter().try_for_each(|_| expect(next(), "QUEUED"))?;
+        if let Some(values) = numbers(&next())? {
+            io.ledger().count("pipelined_transactions");
+            ensure!(values.len() == queued.len(), Integrity, "{queued:?} returned {values:?}");
+            let is_balanced = queued[0][0] != "GET" || values.iter().sum::<i64>() == 0;
+            ensure!(is_balanced, Bank, "the balances do not add up to 0: {values:?}");
+        }
+        passive.map_or(Ok(()), |_| expect(next(), "OK"))?;
+    }
+    Ok(())
 }
 
 async fn read_bank(io: &mut Connection) -> Result<bool, Violation> {

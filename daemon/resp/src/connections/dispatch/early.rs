@@ -13,7 +13,7 @@ use crate::connections::shared::Shared;
 use crate::connections::work::{ADMITTED, Form};
 use crate::execution::backend::Failure;
 use crate::execution::executor::Ended;
-use crate::execution::unit::{Done, Kind, Order, Step, Unit};
+use crate::execution::unit::{Done, Order, Step, Unit};
 
 /// The most early units of one connection.
 const EARLY_MAX: usize = 7;
@@ -29,7 +29,7 @@ impl Connection {
         else {
             return;
         };
-        let sent = count + self.flights.early_commands();
+        let sent = count + self.flights.early_steps();
         if self.run.len() <= sent && self.input.is_empty() || !self.may_start_early(shared) {
             return;
         }
@@ -47,18 +47,16 @@ impl Connection {
         {
             return;
         }
-        let commands = self.run.len() - sent;
+        let steps = self.run.len() - sent;
         let deadline = self.session.library.deadline(shared.config.timeout, self.arrival.sent_at, shared.now);
         let mut unit = Unit::new(self.id, self.run.range(sent..).cloned().collect(), deadline);
-        if commands > 1 {
-            unit.kind = Kind::Pipeline;
-        }
+        unit.kind = self.run.kind(sent..self.run.len());
         if shared.executor.may_follow(&shared.backend, earlier, &mut unit) {
             unit.owner = shared.executor.next_owner(&shared.backend);
             unit.order = Order { name: None, after: Some(earlier) };
             self.flights.early.push_back(Early {
                 owner: unit.owner,
-                commands,
+                steps,
                 started: shared.now,
                 result: None,
             });
@@ -119,7 +117,9 @@ impl Connection {
         }
         mutate!(shared.backend, EarlyUnitReportedSkipped => self.flights.early.retain(|_| result.is_ok()));
         self.flights.measure(shared.now);
-        if self.flights.first.take().is_some() && result.is_err() && !may_have_completed {
+        // A connection that closes starts nothing, but must answer an `EXEC` whose `MULTI` it has answered.
+        let may_retry = self.life.is_serving() || self.session.exec.is_none();
+        if self.flights.first.take().is_some() && result.is_err() && !may_have_completed && may_retry {
             // Its failure may be due to its early start, so its commands get the usual attempts.
             self.awaited = None;
             self.arrival.is_writing = false;
@@ -131,13 +131,13 @@ impl Connection {
 
     /// Makes the first early unit the awaited one, and returns its result if that has arrived.
     fn await_next_early(&mut self, shared: &mut Shared) -> Option<Result<Done, Failure>> {
-        let Some(Early { owner, commands, started, result }) = self.flights.early.pop_front() else {
+        let Some(Early { owner, steps, started, result }) = self.flights.early.pop_front() else {
             if std::mem::take(&mut self.flights.refuses_rest) {
                 self.refuse_run(shared, &Failure::Skipped);
             }
             return None;
         };
-        self.finish_commands(shared);
+        self.enter_first_part(shared);
         self.start_timeout(shared);
         self.running.time_from(started);
         self.running_bytes = self.run.bytes();
@@ -145,7 +145,7 @@ impl Connection {
         self.list_if_slow(shared);
         self.flights.first = Some(owner);
         self.flights.started = Some(started);
-        self.awaited = Some(Awaited::Unit(Form::Run(commands)));
+        self.awaited = Some(Awaited::Unit(Form::Run(steps)));
         result
     }
 }

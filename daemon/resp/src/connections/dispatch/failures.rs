@@ -68,10 +68,11 @@ impl Connection {
         let is_resent = matches!(failure, Failure::Resent);
         let goes_on = stops_pipeline && !is_resent && self.may_go_on(shared);
         let count = if let Form::Run(count) = form { *count } else { 1 };
+        let parts = self.run.parts(count);
         match failure {
             Failure::Refused(_) => {}
-            Failure::Uncertain(_) | Failure::Resent => shared.stats.own.uncertain += count as u64,
-            _ => shared.stats.own.unavailable += count as u64,
+            Failure::Uncertain(_) | Failure::Resent => shared.stats.own.uncertain += parts.len() as u64,
+            _ => shared.stats.own.unavailable += parts.len() as u64,
         }
         let received = self.input.parser.received();
         if !mutated!(shared.backend, FailedExecMisread)
@@ -82,17 +83,19 @@ impl Connection {
             }
             return self.close(None);
         }
-        let has_followers = self.run.len() > count || !self.input.is_empty();
+        let has_followers = self.run.goes_beyond(count) || !self.input.is_empty();
         let may_resend = self.is_resend_safe(shared, goes_on && has_followers);
         // A commit may have ended before any step that can miss data, so its ticket says nothing from there on.
         let covered = (0..count).take_while(|at| !self.run.get(*at).is_some_and(Step::may_miss)).count();
-        for at in 0..count {
+        for part in &parts {
+            self.answer_stepless(shared, part.start);
             let reply = match failure {
                 Failure::Refused(_) | Failure::Resent => failure.reply(),
                 Failure::Uncertain(_) => {
                     // A shared ticket cannot tell a conditional command whether its own condition held.
+                    let is_unconditional = || self.run.range(part.clone()).all(Step::is_unconditional);
                     let has_ticket =
-                        count == 1 || at < covered && self.run.get(at).is_some_and(Step::is_unconditional);
+                        parts.len() == 1 || part.end <= covered.min(self.run.len()) && is_unconditional();
                     match failure {
                         Failure::Uncertain(Some(uncertain))
                             if has_ticket && shared.failover.contact.is_silent() =>
@@ -139,8 +142,12 @@ impl Connection {
     }
 
     pub(super) fn refuse_run(&mut self, shared: &mut Shared, failure: &Failure) {
-        if !self.run.is_empty() {
-            self.answer_failure(shared, &Form::Run(self.run.len()), failure);
+        while self.run.get(0).is_some() {
+            self.enter_first_part(shared);
+            // Whether a skipped part may be resent depends on whether it is a transaction that ends the input.
+            let is_skipped = matches!(failure, Failure::Skipped);
+            let count = if is_skipped { self.run.layout.part_at(0).end } else { self.run.len() };
+            self.answer_failure(shared, &Form::Run(count), failure);
         }
     }
 
@@ -160,7 +167,10 @@ impl Connection {
 
     /// Whether the pipeline is one command, or ends with the running transaction.
     pub(super) fn is_lone_unit(&self) -> bool {
-        self.is_lone_command() || self.session.exec.is_some() && self.input.is_empty()
+        self.is_lone_command()
+            || self.session.exec.is_some()
+                && self.input.is_empty()
+                && !self.run.goes_beyond(self.run.layout.part_at(0).end)
     }
 
     /// Whether to report an outage as `LOADING`, which the library takes for a lost connection.
@@ -198,7 +208,7 @@ impl Connection {
             && self.input.is_empty()
         {
             let form = if let Form::Run(count) = form {
-                Form::Run(count + self.flights.early_commands())
+                Form::Run(count + self.flights.early_steps())
             } else {
                 Form::Single
             };

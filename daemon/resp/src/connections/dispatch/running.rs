@@ -19,7 +19,7 @@ use crate::execution::backend::{Failure, Owner, UncertainWrite, map_request};
 use crate::execution::executor::Executor;
 use crate::execution::scan::Walk;
 use crate::execution::task::{Call, Io, Outcome, Task};
-use crate::execution::unit::{Done, Kind, Step};
+use crate::execution::unit::{Done, Step};
 
 /// Commands up to this size run however much memory the others hold.
 const SMALL_BYTES_MAX: usize = 16 << 10;
@@ -83,6 +83,10 @@ impl Connection {
     }
 
     pub(super) fn start_run(&mut self, shared: &mut Shared) {
+        self.enter_first_part(shared);
+        if self.run.is_empty() {
+            return;
+        }
         let Shared { backend, config, executor, .. } = &*shared;
         let budget = Budget {
             health: &backend.health,
@@ -100,9 +104,7 @@ impl Connection {
         self.running_bytes = self.run.bytes();
         let count = steps.len();
         let mut unit = self.unit(steps);
-        if count > 1 {
-            unit.kind = Kind::Pipeline;
-        }
+        unit.kind = self.run.kind(0..count);
         if std::mem::take(&mut self.run.needs_memory) {
             unit.make_bulk();
         }
@@ -351,13 +353,16 @@ impl Connection {
     #[inline]
     fn answer(&mut self, shared: &mut Shared, form: Form, done: Result<Done, Failure>) {
         match (form, done) {
-            (Form::Run(count @ 2..), Err(failure))
-                if !matches!(failure, Failure::Uncertain(_)) && !self.run.is_empty() =>
+            (Form::Run(count), Err(failure))
+                if !self.run.is_one_part(count)
+                    && !matches!(failure, Failure::Uncertain(_))
+                    && !self.run.is_empty() =>
             {
                 self.run.divide(count, matches!(failure, Failure::Unavailable(_)))
             }
             // The refusal of a merged unit may not apply to any one of its commands, so it must not be logged as theirs.
-            (Form::Run(2..), Err(Failure::Refused(_))) if self.life.is_abandoned() => {}
+            (Form::Run(count), Err(Failure::Refused(_)))
+                if !self.run.is_one_part(count) && self.life.is_abandoned() => {}
             (form, Err(failure)) => self.fail(shared, &form, &failure),
             (_, Ok(Done::Aborted)) => {
                 let reply = self.abort_for_watches();
@@ -395,14 +400,15 @@ impl Connection {
             }
             (Form::Run(count), Ok(Done::Replies(replies))) if self.lacks_room_for(shared, &replies) => {
                 self.run.divide(count, false);
-                self.run.needs_memory = count == 1;
+                self.run.needs_memory = self.run.is_one_part(count);
             }
             (form, Ok(Done::Replies(mut replies))) => {
                 mutate!(shared.backend, PipelineReordered => replies.reverse());
-                replies.iter().for_each(|reply| self.reply(reply));
+                let answered = replies.len();
+                self.answer_steps(shared, replies);
                 if let Form::Run(count) = form {
                     mutate!(shared.backend, PipelineTailDropped => return self.run.remove(count));
-                    self.run.remove(replies.len());
+                    self.run.remove(answered);
                 }
             }
         }

@@ -18,30 +18,40 @@ use crate::connections::work::{Form, Work};
 use crate::execution::unit::{self, Step};
 
 impl Connection {
-    /// As in Redis, wrong arguments fail only their own command, when the transaction runs.
     pub(super) fn queue(
         &mut self,
         shared: &mut Shared,
         command: &'static Command,
         words: Vec<Bytes>,
     ) -> Result<(), Reply> {
+        self.check_queued(shared, command, &words)?;
+        if self.session.queue(command, words, &shared.memory.requests)? && self.intake.is_none() {
+            self.reserve(shared);
+        }
+        Ok(())
+    }
+
+    /// As in Redis, wrong arguments fail only their own command, when the transaction runs.
+    pub(super) fn check_queued(
+        &self,
+        shared: &Shared,
+        command: &'static Command,
+        words: &[Bytes],
+    ) -> Result<(), Reply> {
         match command.kind {
-            Kind::Alone(Alone::Script) if !is_flush(&words) => {}
-            Kind::Alone(alone) if alone.is_listing() => drop(self.session.listing(command, &words)?),
+            Kind::Alone(Alone::Script) if !is_flush(words) => {}
+            Kind::Alone(alone) if alone.is_listing() => drop(self.session.listing(command, words)?),
             Kind::Alone(Alone::Flush) => self.session.check_flush(command)?,
             Kind::Alone(_) => {
                 return Err(Limit::Unsupported.error("ERR Command not allowed inside a transaction"));
             }
-            Kind::PubSub(_) => check_pubsub(&self.session, command, &words)?,
+            Kind::PubSub(_) => check_pubsub(&self.session, command, words)?,
             Kind::Data(definition) => {
-                if let Ok(op) = Op::parse(definition, &words, shared.context(&self.session)) {
+                if let Ok(op) = Op::parse(definition, words, shared.context(&self.session)) {
                     check_op(self.session.user()?, definition, &op)?;
                 }
             }
             _ => {}
-        }
-        if self.session.queue(command, words, &shared.memory.requests)? && self.intake.is_none() {
-            self.reserve(shared);
         }
         Ok(())
     }
@@ -64,7 +74,12 @@ impl Connection {
         Ok(())
     }
 
-    fn execute(&mut self, shared: &mut Shared, effects: &mut Vec<(usize, Effects)>) -> Result<Work, Reply> {
+    /// Ends the open transaction, and returns its work.
+    pub(super) fn execute(
+        &mut self,
+        shared: &mut Shared,
+        effects: &mut Vec<(usize, Effects)>,
+    ) -> Result<Work, Reply> {
         self.session.multi().ok_or(Reply::error("ERR EXEC without MULTI"))?;
         let (multi, watches) = self.session.end_transaction();
         if let Some(Multi { failure: Some(failure), .. }) = &multi {
@@ -82,8 +97,9 @@ impl Connection {
         let mut reply_bytes = 0;
         let mut loads = Loads::default();
         let mut contexts = Vec::from_iter(defers.then(|| shared.context(&self.session)));
+        let first = self.running.len();
         for (at, (command, words)) in queued.iter().enumerate() {
-            self.running.push(command, Vec::new());
+            self.running.push_queued(command);
             loads.step = at;
             let context = shared.context(&self.session);
             let step = match command.kind {
@@ -127,7 +143,7 @@ impl Connection {
             let steps = defer(Arc::clone(self.session.user()?), queued, contexts);
             unit.make_bulk().steps = Some(steps);
         } else {
-            self.running.keep(1, queued.into_iter().map(|(_, words)| words));
+            self.running.keep(first, queued.into_iter().map(|(_, words)| words));
         }
         Ok(Work::Unit(unit, Form::Exec(loads)))
     }

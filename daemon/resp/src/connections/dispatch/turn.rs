@@ -129,7 +129,7 @@ impl Connection {
                 if !is_large {
                     self.running.keep(0, [words]);
                 }
-                // The commands of a run never change the session.
+                // The commands of a run change nothing that the profile shows, once their transaction has ended.
                 if self.run.is_empty() {
                     self.publish_profile();
                 }

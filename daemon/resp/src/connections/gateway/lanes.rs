@@ -43,7 +43,10 @@ impl Connection {
     /// `None` if the connection needs to examine the replies of its running unit.
     fn encoding(&self) -> Option<Encoding> {
         let is_array = match &self.awaited {
-            Some(Awaited::Unit(Form::Single | Form::Run(1))) => false,
+            Some(Awaited::Unit(Form::Single)) => false,
+            Some(Awaited::Unit(Form::Run(count))) if self.run.is_one_part(*count) => {
+                self.run.layout.transaction_at(0).is_some()
+            }
             Some(Awaited::Unit(Form::Exec(loads))) if loads.sources.is_empty() => true,
             _ => return None,
         };

@@ -16,7 +16,7 @@ const SLOWDOWN_MAX: u32 = 3;
 #[derive(Debug)]
 pub(crate) struct Early {
     pub(crate) owner: ConnectionId,
-    pub(crate) commands: usize,
+    pub(crate) steps: usize,
     pub(crate) started: Instant,
     pub(crate) result: Option<Result<Done, Failure>>,
 }
@@ -46,9 +46,9 @@ impl Flights {
         !self.early.is_empty()
     }
 
-    /// The number of commands in the early units.
-    pub(crate) fn early_commands(&self) -> usize {
-        self.early.iter().map(|early| early.commands).sum()
+    /// The number of steps in the early units.
+    pub(crate) fn early_steps(&self) -> usize {
+        self.early.iter().map(|early| early.steps).sum()
     }
 
     /// Lets another unit follow one that starts now, if that is of use.

@@ -161,6 +161,12 @@ impl PubSub {
         is_open
     }
 
+    /// Whether a command that publishes would pass its gate at once.
+    pub(crate) fn lets_publish(&mut self, backend: &mut Backend) -> bool {
+        self.use_roster(backend);
+        self.is_open(backend.now, &Gate::Publish)
+    }
+
     /// Whether a feed was started less than `limit` ago, and does not run in all its partitions yet.
     fn is_starting(&self, now: Instant, limit: Duration) -> bool {
         let is_recent = |follower: &Follower| now < follower.started + limit;

@@ -104,9 +104,11 @@ pub(crate) struct Begun {
     pub(super) command: &'static Command,
     /// Empty for a large request, whose memory must not outlast its reservation.
     pub(super) words: Vec<Bytes>,
+    /// Whether it belongs to the transaction of the preceding `EXEC`.
+    pub(super) is_queued: bool,
 }
 
-/// The commands that a connection is running: one command, a run of pipelined ones, or `EXEC` followed by its queue.
+/// The commands that a connection is running: one command, or a run of pipelined ones. An `EXEC` is followed by its queue.
 #[derive(Debug)]
 pub(crate) struct Running {
     /// The counters of the gateway that serves the connection.
@@ -147,7 +149,16 @@ impl Running {
     }
 
     pub(crate) fn push(&mut self, command: &'static Command, words: Vec<Bytes>) {
-        self.commands.push(Begun { command, words });
+        self.commands.push(Begun { command, words, is_queued: false });
+    }
+
+    /// Adds a command to the transaction of the last `EXEC`.
+    pub(crate) fn push_queued(&mut self, command: &'static Command) {
+        self.commands.push(Begun { command, words: Vec::new(), is_queued: true });
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.commands.len()
     }
 
     /// Adds the words of the commands from this position on, once nothing else needs them.
@@ -162,14 +173,22 @@ impl Running {
         let command = self.commands.get(self.answered).map(|begun| begun.command);
         self.stats.note_reply(command, reply);
         self.answered += usize::from(command.is_some());
-        if let Reply::Array(replies) = reply
-            && command.is_some_and(|command| matches!(command.kind, Kind::Exec))
-        {
-            replies
-                .iter()
-                .zip(&self.commands[self.answered..])
-                .for_each(|(reply, it)| self.stats.note_reply(Some(it.command), reply));
-            self.answered = self.commands.len();
+        if command.is_some_and(|command| matches!(command.kind, Kind::Exec)) {
+            self.note_queued(reply);
+        }
+    }
+
+    /// Attributes the parts of a reply to the commands of its transaction. If that has failed, they have not run.
+    fn note_queued(&mut self, reply: &Reply) {
+        let len = self.commands[self.answered..].iter().take_while(|it| it.is_queued).count();
+        let queued = self.answered..self.answered + len;
+        if let Reply::Array(replies) = reply {
+            for (reply, begun) in replies.iter().zip(&self.commands[queued]) {
+                self.stats.note_reply(Some(begun.command), reply);
+            }
+            self.answered += len;
+        } else {
+            self.commands.drain(queued);
         }
     }
 

@@ -158,7 +158,7 @@ impl Executor {
     fn is_contended_read(&self, now: Instant, unit: &Unit) -> bool {
         let mut is_found = false;
         unit.for_each_key(|key, _| is_found |= is_contended(&self.txns.contended, now, key));
-        is_found && !matches!(unit.kind, Kind::Watch | Kind::Pipeline)
+        is_found && !matches!(unit.kind, Kind::Watch | Kind::Pipeline(_))
     }
 
     /// Starts the pushes for which clients were woken. Those clients' attempts have been submitted.

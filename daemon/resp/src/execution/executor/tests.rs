@@ -29,7 +29,7 @@ fn op(line: &'static str) -> Op {
 
 fn unit(lines: &'static str) -> Unit {
     let steps: Vec<_> = lines.split("; ").map(op).map(Step::Op).collect();
-    let kind = if steps.len() > 1 { Kind::Pipeline } else { Kind::Atomic(Vec::new()) };
+    let kind = if steps.len() > 1 { Kind::Pipeline(Box::default()) } else { Kind::Atomic(Vec::new()) };
     Unit { kind, ..Unit::new(OWNER, steps, NOW + TIMEOUT) }
 }
 

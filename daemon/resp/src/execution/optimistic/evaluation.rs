@@ -44,7 +44,7 @@ pub(in crate::execution) struct Evaluation {
     pub(in crate::execution) buffer: WriteBuffer,
     /// The results of the finished units.
     pub(in crate::execution) results: Vec<Result<Done, LimitError>>,
-    /// For each independent write so far, the index of its unit. Only a pipeline appears more than once.
+    /// The index of each unit that has written so far. A pipeline appears once for each step that has.
     pub(in crate::execution) writers: Vec<usize>,
     /// For each message so far, the index of its unit.
     pub(super) publishers: Vec<usize>,
@@ -102,7 +102,7 @@ impl Evaluation {
             if self.end.is_some_and(|end| end <= self.position()) && self.stop_early(units) {
                 break;
             }
-            let is_independent = self.replies.is_empty() || unit.is_pipeline();
+            let is_independent = unit.may_end_before(self.replies.len());
             // A search can take many passes, each of which would evaluate the later commands in vain.
             if self.buffer.misses.searches >= if is_independent { 1 } else { SEARCHES_MAX } {
                 break;
@@ -156,15 +156,15 @@ impl Evaluation {
         if self.limits.policy().reserves_memory && !self.buffer.meter.keeps_reply(reply.footprint()) {
             reply = Reply::Nil;
         }
+        let is_in_transaction =
+            || unit.steps.len() > 1 && unit.transaction_start(self.replies.len()).is_some();
         let error = match reply {
             _ if self.buffer.is_exhausted() || self.reply_bytes > self.limits.result_bytes => {
                 too_much_data(&self.limits)
             }
             // The command will run in the bulk lane, and the later ones of its pipeline must not overtake it.
             Reply::Refused(error) if unit.is_pipeline() && error.moves_to_bulk_lane(&self.limits) => error,
-            Reply::Refused(error) if has_written || !unit.is_pipeline() && unit.steps.len() > 1 => {
-                error.of_whole_unit()
-            }
+            Reply::Refused(error) if has_written || is_in_transaction() => error.of_whole_unit(),
             // A lone step that has written nothing leaves nothing to undo, so the pass continues.
             Reply::Refused(error) if !unit.is_pipeline() => return self.results.push(Err(error)),
             reply => return self.replies.push(reply),
@@ -173,7 +173,7 @@ impl Evaluation {
     }
 
     fn refuse(&mut self, unit: &Unit, error: LimitError) {
-        let step = if unit.is_pipeline() { self.replies.len() } else { 0 };
+        let step = unit.transaction_start(self.replies.len()).unwrap_or(self.replies.len());
         self.refusal = Some(((self.results.len(), step), error));
     }
 
@@ -186,8 +186,10 @@ impl Evaluation {
         let Some((start, error)) = self.refusal.take() else { return Ok(false) };
         // A pipeline's ticket covers all steps before the first that may miss data, so no commit may end among those.
         let is_covered = start.1 > 0 && !units[start.0].steps[start.1].may_miss();
-        // Only a command that runs by itself can move to the bulk lane.
-        if is_covered || start == (0, 0) && units[0].is_pipeline() && error.moves_to_bulk_lane(&self.limits) {
+        // Only what runs by itself can move to the bulk lane, or have one error as the reply to several steps.
+        let must_run_alone =
+            error.moves_to_bulk_lane(&self.limits) || units[0].transaction_start(0).is_some();
+        if is_covered || start == (0, 0) && units[0].is_pipeline() && must_run_alone {
             return Err(error);
         }
         *self = Self { end: Some(start), ..Self::new(inputs, self.seed) };
@@ -223,7 +225,7 @@ impl Evaluation {
 
     /// Ends the evaluation before the next step, unless that would cut a transaction in two. Returns whether it did.
     pub(super) fn stop_early(&mut self, units: &[Unit]) -> bool {
-        if !self.replies.is_empty() && !units[self.results.len()].is_pipeline() {
+        if !self.replies.is_empty() && !units[self.results.len()].may_end_before(self.replies.len()) {
             return false;
         }
         self.end = Some(self.position());

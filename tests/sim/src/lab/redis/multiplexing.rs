@@ -14,8 +14,8 @@ use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
 use crate::lab;
 use crate::phases::workloads::await_gateways;
-use crate::redis::connection::{Command, Connection, command};
-use crate::redis::replies::{is_unavailable, number, numbers};
+use crate::redis::connection::{Command, Connection, command, transaction};
+use crate::redis::replies::{is_unavailable, number, numbers, unexpected};
 use crate::scenario::gateways::{Gateways, default_bulk};
 use crate::scenario::{MICROS, MILLIS, SECONDS};
 
@@ -37,18 +37,50 @@ enum Shape {
     RemovalsAndPushes,
     /// Pushes, among which some commands copy a set of three members.
     UnevenPushes,
+    /// Each command of another shape is the second one of a transaction, which a passive command follows.
+    InTransactions(&'static Self),
 }
 
 impl Shape {
-    fn command(self, client: usize, at: usize) -> Command {
-        command(&match self {
+    fn commands(self, client: usize, at: usize) -> Vec<Command> {
+        let line = self.plain().line(client, at);
+        if self == self.plain() {
+            return vec![command(&line)];
+        }
+        [transaction([format!("INCR calls{client}"), line]), vec![command("SELECT 0")]].concat()
+    }
+
+    fn line(self, client: usize, at: usize) -> String {
+        match self {
             Self::Swaps => format!("SET last{client} {at} GET"),
             Self::RemovalsAndPushes if at % 2 == 1 => format!("LREM log{client} 0 {}", at + 1),
             Self::UnevenPushes if at.is_multiple_of(UNEVEN_PERIOD) => {
                 format!("SUNIONSTORE other{client} three")
             }
             _ => format!("RPUSH log{client} {at}"),
-        })
+        }
+    }
+
+    const fn plain(self) -> Self {
+        if let Self::InTransactions(shape) = self { *shape } else { self }
+    }
+
+    /// The reply to the numbered command, given all replies to its [commands](Self::commands).
+    fn reply(replies: &[Reply]) -> Result<Reply, Violation> {
+        let is = |reply: &Reply, status: &str| matches!(reply, Reply::Status(it) if it == status);
+        match replies {
+            [reply] => Ok(reply.clone()),
+            [multi, first, second, exec, select]
+                if is(multi, "OK") && is(first, "QUEUED") && is(second, "QUEUED") && is(select, "OK") =>
+            {
+                match exec {
+                    Reply::Array(items) if items.len() == 2 => Ok(items[1].clone()),
+                    Reply::Error(_) => Ok(exec.clone()),
+                    _ => Err(unexpected(exec)),
+                }
+            }
+            _ => Err(unexpected(&Reply::Array(replies.to_vec()))),
+        }
     }
 }
 
@@ -56,21 +88,27 @@ impl Shape {
 type Replies = Rc<RefCell<Vec<(Reply, u64)>>>;
 
 async fn multiplex(mut io: Connection, client: usize, shape: Shape, pause: u64, replies: Replies) -> Check {
+    let per_call = shape.commands(client, 0).len();
     let mut sent_at = Vec::new();
+    let mut received = Vec::new();
     let mut next = 0;
-    while io.sleep(STEP).await || io.unanswered() > 0 {
-        for reply in io.take_replies() {
+    loop {
+        let goes_on = io.sleep(STEP).await || io.unanswered() > 0;
+        received.extend(io.take_replies());
+        while received.len() >= per_call {
+            let reply = Shape::reply(received.drain(..per_call).as_slice())?;
             let took = io.now() - sent_at[replies.borrow().len()];
             replies.borrow_mut().push((reply, took));
         }
-        while io.sleep(0).await && next <= io.now() && io.unanswered() < CALLERS {
+        if !goes_on {
+            return Ok(());
+        }
+        while io.sleep(0).await && next <= io.now() && io.unanswered() < CALLERS * per_call {
             sent_at.push(io.now());
-            io.send(vec![shape.command(client, sent_at.len())]);
+            io.send(shape.commands(client, sent_at.len()));
             next = next.max(io.now() - STEP) + io.dice.below(2 * pause);
         }
     }
-    replies.borrow_mut().extend(io.take_replies().into_iter().map(|reply| (reply, 0)));
-    Ok(())
 }
 
 struct Shared {
@@ -128,8 +166,13 @@ impl Shared {
         for (client, replies) in self.replies.iter().enumerate() {
             let replies: Vec<_> = replies.take().into_iter().map(|(reply, _)| reply).collect();
             ensure!(replies.len() > CALLERS, Live, "only {} commands were answered", replies.len());
-            let shape = self.shape;
+            let shape = self.shape.plain();
+            let has_transactions = shape != self.shape;
             connect(&mut self.sim, client, move |mut io| async move {
+                if has_transactions {
+                    let calls = succeed(&mut io, vec![command(&format!("GET calls{client}"))]).await?;
+                    check_calls(number(&calls)?, &replies)?;
+                }
                 if shape == Shape::Swaps {
                     return check_swaps(&replies);
                 }
@@ -139,6 +182,18 @@ impl Shared {
         }
         await_gateways(&mut self.sim, "the final reads")
     }
+}
+
+/// The first command of a transaction must not apply if the transaction has failed for certain, nor apply twice.
+fn check_calls(calls: i64, replies: &[Reply]) -> Check {
+    let least = replies.iter().filter(|reply| !matches!(reply, Reply::Error(_))).count();
+    let most = replies.iter().filter(|reply| !is_unavailable(reply)).count();
+    ensure!(
+        (least..=most).contains(&(calls as usize)),
+        Once,
+        "{calls} transactions began, not {least} to {most}"
+    );
+    Ok(())
 }
 
 /// Each swap must see the last acknowledged one, or a later one with an unknown outcome.
@@ -182,7 +237,16 @@ fn check_log(shape: Shape, log: &[i64], replies: &[Reply]) -> Check {
 
 /// In a healthy cluster, a command takes about as long as on a connection of its own.
 pub(crate) fn callers_on_one_connection(seed: u64, mutations: Mutations) -> Check {
-    for shape in [Shape::Swaps, Shape::Pushes] {
+    compare_latencies([Shape::Swaps, Shape::Pushes], seed, mutations)
+}
+
+/// The same holds for a transaction.
+pub(crate) fn transactions_on_one_connection(seed: u64, mutations: Mutations) -> Check {
+    compare_latencies([&Shape::Swaps, &Shape::Pushes].map(Shape::InTransactions), seed, mutations)
+}
+
+fn compare_latencies(shapes: [Shape; 2], seed: u64, mutations: Mutations) -> Check {
+    for shape in shapes {
         let mut shared = Shared::new(seed, (shape, ROUND_TRIP / 4), |_| {}, mutations)?;
         let replies = Rc::clone(&shared.replies[shared.sim.world.leading_host()]);
         let before = replies.borrow().len();
@@ -207,7 +271,16 @@ pub(crate) fn early_units_that_overtake(seed: u64, mutations: Mutations) -> Chec
 
 /// The gateways hear nothing for longer than the timeout, while their commits apply.
 pub(crate) fn early_units_with_unknown_outcomes(seed: u64, mutations: Mutations) -> Check {
-    [Shape::RemovalsAndPushes, Shape::Swaps, Shape::Pushes].into_iter().try_for_each(|shape| {
+    lose_answers(&[Shape::RemovalsAndPushes, Shape::Swaps, Shape::Pushes], seed, mutations)
+}
+
+/// The same with transactions, of which each must get one error, behind the replies to its other requests.
+pub(crate) fn merged_transactions_with_unknown_outcomes(seed: u64, mutations: Mutations) -> Check {
+    lose_answers(&[&Shape::Swaps, &Shape::Pushes].map(Shape::InTransactions), seed, mutations)
+}
+
+fn lose_answers(shapes: &[Shape], seed: u64, mutations: Mutations) -> Check {
+    shapes.iter().try_for_each(|&shape| {
         let mut shared = Shared::new(seed, (shape, ROUND_TRIP / 4), |_| {}, mutations)?;
         shared.disturb(LinkFault::Cut, true, 2 * SECONDS)?;
         shared.finish()
@@ -216,9 +289,18 @@ pub(crate) fn early_units_with_unknown_outcomes(seed: u64, mutations: Mutations)
 
 /// A unit commits only the commands before one that must go to the bulk lane, so the next unit must not follow it.
 pub(crate) fn early_units_behind_a_partial_commit(seed: u64, mutations: Mutations) -> Check {
+    commit_in_parts(Shape::UnevenPushes, seed, mutations)
+}
+
+/// That command is the second one of a transaction, so the commit must end before the first.
+pub(crate) fn merged_transactions_behind_a_partial_commit(seed: u64, mutations: Mutations) -> Check {
+    commit_in_parts(Shape::InTransactions(&Shape::UnevenPushes), seed, mutations)
+}
+
+fn commit_in_parts(shape: Shape, seed: u64, mutations: Mutations) -> Check {
     let mut bulk = default_bulk();
     bulk.small.edited_rows = 2;
-    let load = (Shape::UnevenPushes, ROUND_TRIP / 8);
+    let load = (shape, ROUND_TRIP / 8);
     let mut shared = Shared::new(seed, load, |it| it.bulk = Some(bulk), mutations)?;
     connect(&mut shared.sim, 0, |mut io| async move {
         succeed(&mut io, vec![command("SADD three 1 2 3")]).await.map(drop)
