@@ -18,14 +18,17 @@ use crate::protocol::{Reply, SYNTAX, lowercase};
 use field::{Field, Overflow};
 
 pub(super) static COMMANDS: &[Definition] = &[
-    command("bitcount", -2, Read, Parts(|words, need| select_range(&words[2..], need)), bitcount),
+    command("bitcount", -2, Read, Parts(select_counted), bitcount),
     command("bitfield", -2, ReadWrite, Parts(select_fields), bitfield).notifies(STRING, "setbit"),
     command("bitfield_ro", -2, Read, Parts(select_fields), bitfield),
     command("bitop", -4, ReadWrite, Value, bitop).with_keys(Keys::Between(2, -1)).notifies(STRING, "set"),
-    command("bitpos", -3, Read, Parts(|words, need| select_range(&words[3..], need)), bitpos),
+    command("bitpos", -3, Read, Parts(select_first_window), bitpos),
     command("getbit", 3, Read, Parts(select_bit), getbit),
     command("setbit", 4, ReadWrite, Parts(select_bit), setbit).notifies(STRING, "setbit"),
 ];
+
+/// `BITPOS` reads the rest of its range only if this many bytes lack the bit.
+const FIRST_WINDOW_BYTES: usize = 4096;
 
 /// What a subcommand of `BITFIELD` does to its field.
 #[derive(Clone, Copy, Debug)]
@@ -46,15 +49,25 @@ fn select_fields(words: &[Bytes], need: &mut Need) {
     }
 }
 
-/// Selects the bytes of the range that these words give: a start, an end and a unit.
-fn select_range(words: &[Bytes], need: &mut Need) {
+/// The first and the last byte of the range that these words give: a start, an end and a unit.
+fn byte_offsets(words: &[Bytes]) -> Option<(i64, i64)> {
     let offset = |at: usize, default| words.get(at).map_or(Some(default), |word| parse_number(word));
-    match (offset(0, 0), offset(1, -1), parse_unit(words.get(2))) {
-        (Some(0), Some(-1), _) => need.read_value(false),
-        (Some(first), Some(last), Ok(8)) => need.select_between(first, last),
-        (Some(first), Some(last), _) => need.select_between(first >> 3, last >> 3),
-        _ => {}
+    let shift = if parse_unit(words.get(2)).is_ok_and(|unit| unit == 8) { 0 } else { 3 };
+    Some((offset(0, 0)? >> shift, offset(1, -1)? >> shift))
+}
+
+fn select_counted(words: &[Bytes], need: &mut Need) {
+    match byte_offsets(&words[2..]) {
+        Some((0, -1)) => need.read_value(false),
+        Some((first, last)) => need.select_between(first, last),
+        None => {}
     }
+}
+
+fn select_first_window(words: &[Bytes], need: &mut Need) {
+    let Some((first, last)) = byte_offsets(&words[3..]) else { return };
+    let end = first.saturating_add(FIRST_WINDOW_BYTES as i64 - 1);
+    need.select_between(first, if (first < 0) == (last < 0) { end.min(last) } else { end });
 }
 
 /// Pads the request's string with zeros, so that it has at least `len` bytes.
@@ -160,8 +173,9 @@ fn read_bits(
     buffer: &mut WriteBuffer,
     key: &Bytes,
     bits: &Range<usize>,
+    guess: u8,
 ) -> Result<(Bytes, Range<usize>), Reply> {
-    let bytes = buffer.substring(key, bits.start / 8..bits.end.div_ceil(8), 0)?;
+    let bytes = buffer.substring(key, bits.start / 8..bits.end.div_ceil(8), guess)?;
     Ok((bytes, bits.start % 8..bits.start % 8 + bits.len()))
 }
 
@@ -187,7 +201,7 @@ fn bitcount(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply>
         return Ok(Reply::Integer(0));
     }
     let range = bit_range(len, start, end, parse_unit(request.words.get(4))?);
-    let (value, bits) = read_bits(buffer, &request.keys[0], &range)?;
+    let (value, bits) = read_bits(buffer, &request.keys[0], &range, 0)?;
     let [head, bytes, tail] = split_range(&bits);
     buffer.spend(0, bytes.len() as u64)?;
     let (words, rest) = value[bytes].as_chunks();
@@ -216,16 +230,33 @@ fn bitpos(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let unit = parse_unit(request.words.get(5))?;
     let end = offset(4)?;
     let range = bit_range(len, start.unwrap_or(0), end.unwrap_or(-1), unit);
-    let (value, bits) = read_bits(buffer, &request.keys[0], &range)?;
+    let middle = range.end.min((range.start / 8 + FIRST_WINDOW_BYTES) * 8);
+    for window in [range.start..middle, middle..range.end].iter().filter(|window| !window.is_empty()) {
+        if let Some(bit) = find_bit(buffer, &request.keys[0], window, wants_set)? {
+            return Ok(Reply::count(bit));
+        }
+    }
+    // Unless the range has an explicit end, the string counts as padded with zeros.
+    let is_padded = !wants_set && end.is_none() && !range.is_empty();
+    Ok(if is_padded { Reply::count(range.end) } else { Reply::Integer(-1) })
+}
+
+/// The first bit in a range that is set, or that is clear.
+fn find_bit(
+    buffer: &mut WriteBuffer,
+    key: &Bytes,
+    range: &Range<usize>,
+    wants_set: bool,
+) -> Result<Option<usize>, Reply> {
+    let unwanted = if wants_set { 0 } else { u8::MAX };
+    // An unread byte seems to have the bit, so that the search asks for no further window.
+    let (value, bits) = read_bits(buffer, key, range, !unwanted)?;
     let [head, bytes, _] = split_range(&bits);
     buffer.spend(0, bytes.len() as u64)?;
-    let unwanted = [if wants_set { 0 } else { u8::MAX }; 8];
-    let skipped = 64 * value[bytes].as_chunks().0.iter().take_while(|word| **word == unwanted).count();
+    let skipped = 64 * value[bytes].as_chunks().0.iter().take_while(|word| **word == [unwanted; 8]).count();
     let found =
         head.clone().chain(head.end + skipped..bits.end).find(|bit| is_set(&value, *bit) == wants_set);
-    // Unless the range has an explicit end, the string counts as padded with zeros.
-    let padding = (!wants_set && end.is_none() && !bits.is_empty()).then_some(bits.end);
-    Ok(found.or(padding).map_or(Reply::Integer(-1), |bit| Reply::count(range.start - bits.start + bit)))
+    Ok(found.map(|bit| range.start - bits.start + bit))
 }
 
 fn bitop(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {

@@ -9,7 +9,7 @@ const SIZE: usize = 130;
 /// The commands that Redis documents as constant, logarithmic, or linear in their arguments and results.
 ///
 /// `h`, `l`, `s`, `z`, `lex`, `geo` and the stream `x` have the numbers below the size, `#` is half of it and `$$` its last number.
-/// The string `v` and the counter `p` have grown with the size too, unlike `few`, `zfew` and `n`. The consumers `a` and `b`
+/// The strings `v` and `zeros` and the counter `p` have grown with the size too, unlike `few`, `zfew` and `n`. The consumers `a` and `b`
 /// of the group `g` own the entries in turn, except for two of `c`. The group `tiny` has two pending entries.
 const FLAT: &str = "\
     del h l s z x v; unlink h v; exists h v; touch h v; type h; type v; memory usage h; object encoding z; object refcount x;
@@ -19,7 +19,8 @@ const FLAT: &str = "\
     msetex 2 v 1 h 1 xx ex 9; hgetdel h fields 2 1 #; zscan z 99999 noscores;
     incr n; incrby n 2; incrbyfloat n 2; decr n; decrby n 2;
     append v 1; setrange v 1 1; getrange v 1 1; substr v 1 1; strlen v; setbit v 1 0; getbit v 1; bitfield v incrby u8 0 1;
-    bitfield_ro v get u8 0; bitcount v 1 9; bitpos v 0 1 9; expire v 9 nx; memory usage v; object encoding v;
+    bitfield_ro v get u8 0; bitcount v 1 9; bitpos v 0 1 9; bitpos v 0;
+    expire v 9 nx; memory usage v; object encoding v;
     pfadd p new; pfcount p; pfmerge new p; pfdebug encoding p;
     hdel h #; hexists h #; hget h #; hincrby h # 1; hincrbyfloat h # 1; hlen h; hmget h 1 #; hmset h # 1; hset h new 1;
     hsetnx h # 1; hstrlen h #; hrandfield h; hrandfield h 5 withvalues; hrandfield h -5; hscan h 0; hscan h 99999 match none;
@@ -53,7 +54,7 @@ const FLAT: &str = "\
 
 /// The commands that are linear in Redis too, at least in the length of their replies.
 const LINEAR: &str = "\
-    copy h new; get v; getdel v; getex v; getset v 1; delifeq v 1; haystack.token v 1; bitcount v; bitpos v 0; bitop not new v;
+    copy h new; get v; getdel v; getex v; getset v 1; delifeq v 1; haystack.token v 1; bitcount v; bitpos zeros 1; bitop not new v;
     hgetall h; hkeys h; hvals h; lrem l 0 #; smembers s; sunion s few; zunion 2 z zfew; xpending x g idle 5000 - + 3 a;
     geosearch geo fromlonlat 0 0 byradius inf m count 3";
 
@@ -76,10 +77,11 @@ fn sized(len: usize) -> Server {
     server.unix_ms = 10_000;
     let ids = |first| String::from_iter((first..=len).step_by(2).map(|seq| format!(" 0-{seq}")));
     let rest = format!(
-        "set v {}; set n 1; pfadd p; pfdebug todense p; pfadd p{}; xgroup create x g $; xgroup create x tiny 0; \
+        "set v {}; setbit zeros {} 1; set n 1; pfadd p; pfdebug todense p; pfadd p{}; xgroup create x g $; xgroup create x tiny 0; \
          xclaim x g a 0{} force justid; xclaim x g b 0{} force justid; xclaim x g c 0 0-1 0-{len}; \
          xreadgroup group tiny a count 2 streams x >",
-        "\x7f".repeat(10 * len),
+        "\x7f".repeat(40 * len),
+        80 * len,
         ids(1),
         ids(1),
         ids(2),
