@@ -50,8 +50,8 @@ impl Overlays {
         self.backups().map(|(_, bytes)| bytes).sum()
     }
 
-    /// Bytes of old rows retained for pinned collections.
-    pub fn pinned_bytes(&self) -> u64 {
+    /// The memory of the pins, with the old rows that they retain.
+    pub const fn pinned_bytes(&self) -> u64 {
         self.pins.bytes()
     }
 

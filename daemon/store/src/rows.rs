@@ -238,7 +238,7 @@ impl Rows {
         value: Option<Contents<'_>>,
     ) -> Option<(Version, usize)> {
         if table == Some(Table::Rows) && !self.overlays.pins.is_empty() {
-            let bytes_max = self.limits.overlay / PINS_DIVISOR;
+            let bytes_max = self.pinned_bytes_max();
             let old = || self.trees.table(Table::Rows).get(key);
             self.overlays.pins.note_change(key, old, value.is_some(), bytes_max);
         }
@@ -299,12 +299,17 @@ impl Rows {
         self.work += if is_near { 1 } else { SEARCH_WORK };
     }
 
+    /// The most memory of all pins together.
+    pub(super) const fn pinned_bytes_max(&self) -> u64 {
+        self.limits.overlay / PINS_DIVISOR
+    }
+
     /// Removes consecutive rows of one collection from the key `from` on, while `is_due` accepts their keys and values.
     /// Whole blocks are freed at once.
     pub(super) fn remove_rows(&mut self, from: &[u8], mut is_due: impl FnMut(&[u8], &[u8]) -> bool) {
         let table = Some(Table::Rows);
         let version = self.current_version();
-        let bytes_max = self.limits.overlay / PINS_DIVISOR;
+        let bytes_max = self.pinned_bytes_max();
         self.trees.tree_mut(table).remove_while(from, &mut self.digest, |key, old, digest| {
             let is_due = is_due(key, old.value);
             if is_due {

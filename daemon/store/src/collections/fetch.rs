@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use haystack_wire::codec::Encode as _;
+use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Observed, Wanted};
 use haystack_wire::message::fetch::{Pinning, Selector};
 use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Selection, Type};
 
 use super::{Collections, PREFETCHED_ROWS, Visible};
 use crate::layout::Collection;
-use crate::pins::Pin;
 use crate::tables::Table;
 use crate::tree::Record;
 
@@ -209,17 +209,16 @@ fn to_rows(records: &[Record<'_>], prefix: usize) -> Vec<Row> {
     records.iter().map(row).collect()
 }
 
-impl<'a> Collections<'a> {
-    /// The pins that the selections ask for, by the positions of their keys.
-    fn pins(self, keys: &[Wanted], selections: &[Selector]) -> BTreeMap<u32, &'a Pin> {
-        let pins = &self.0.overlays.pins;
-        let pin = |selector: &Selector| {
-            let Selector::Pin(key, Pinning::AsOf(index)) = *selector else { return None };
-            Some((key, pins.get(&keys.get(key as usize)?.key, index)?))
-        };
-        if pins.is_empty() { BTreeMap::new() } else { selections.iter().filter_map(pin).collect() }
-    }
+/// The pinned versions that the selections ask for, by the positions of their keys.
+fn pinned_versions(selections: &[Selector]) -> BTreeMap<u32, LogIndex> {
+    let pinned = selections.iter().filter_map(|selector| {
+        let Selector::Pin(key, Pinning::AsOf(index)) = *selector else { return None };
+        Some((key, index))
+    });
+    pinned.collect()
+}
 
+impl Collections<'_> {
     /// An excerpt of each collection among `keys`, whose states are `observed`. A pinned state replaces the current one.
     pub fn excerpts(
         self,
@@ -229,13 +228,14 @@ impl<'a> Collections<'a> {
         budget: &mut FetchBudget,
     ) -> Vec<Excerpt> {
         let mut readings = Vec::new();
-        let pins = self.pins(keys, selections);
+        let pins = &self.0.overlays.pins;
+        let versions = if pins.is_empty() { BTreeMap::new() } else { pinned_versions(selections) };
         for (key, (wanted, observed)) in (0..).zip(keys.iter().zip(observed)) {
-            let (rows, collection) = if let Some(pin) = pins.get(&key) {
-                *observed = Observed::Present(pin.item.clone());
-                let Collection { id, head, .. } = &pin.collection;
-                let rows = Visible::pinned(self.0.table(Table::Rows), pin);
-                (rows, Collection { id: *id, head: head.clone(), hidden: None })
+            let table = self.0.table(Table::Rows);
+            let pinned = versions.get(&key).and_then(|index| pins.get(table, &wanted.key, *index));
+            let (rows, collection) = if let Some((item, collection, rows)) = pinned {
+                *observed = Observed::Present(item.clone());
+                (Visible::pinned(table, rows), collection.clone())
             } else if matches!(observed, Observed::Present(item) if item.value.is_empty())
                 && let Some(mut collection) = self.get(&wanted.key)
             {

@@ -25,7 +25,7 @@ use haystack_wire::message::large::Cut;
 use haystack_wire::message::rows::{Edit, Head, Index, Type};
 
 use crate::layout::{Collection, CollectionId, RowKey};
-use crate::pins::{Pin, PinnedRows};
+use crate::pins::PinnedRows;
 use crate::records::Records;
 use crate::tree::{Record, Stored};
 
@@ -138,8 +138,8 @@ impl<'a> Visible<'a> {
         Self { rows, hidden, pinned: None }
     }
 
-    pub(super) fn pinned(rows: Records<'a>, pin: &'a Pin) -> Self {
-        Self { rows, hidden: None, pinned: Some(Box::new(PinnedRows::new(rows, pin))) }
+    pub(super) fn pinned(rows: Records<'a>, pinned: PinnedRows<'a>) -> Self {
+        Self { rows, hidden: None, pinned: Some(Box::new(pinned)) }
     }
 
     /// The collection's summary without its hidden rows, whose bytes it estimates.

@@ -16,7 +16,8 @@ impl Store {
             } else if let Some(collection) = self.collections().get(key).filter(|it| it.hidden.is_none())
                 && let Observed::Present(item) = self.keys.observe(key, false, time)
             {
-                self.keys.rows.overlays.pins.add(key, item, collection);
+                let bytes_max = self.keys.rows.pinned_bytes_max();
+                self.keys.rows.overlays.pins.add(key, item, collection, bytes_max);
             }
         }
     }

@@ -64,6 +64,48 @@ fn a_pinned_collection_reads_the_same_through_edits_and_its_deletion() {
 }
 
 #[test]
+fn pins_that_share_old_rows_read_the_same_while_others_end() {
+    for seed in 0..scaled(10) {
+        let rng = &mut Rng::from_u64(seed);
+        let mut log = Log::new();
+        log.run(1, &A, push(100..600));
+        let mut readers = Vec::new();
+        for step in 0..60 {
+            let mut selections = selections(rng);
+            selections.truncate(6);
+            let expected = read(&log.store, &selections);
+            selections.push(pin(&mut log));
+            readers.push((selections, expected));
+            (0..rng.below(3)).for_each(|_| change(&mut log, rng));
+            // The pins of the readers that have left end between those of the others.
+            readers.retain(|_| rng.chance(0.92));
+            log.store.expire_pins();
+            for (selections, expected) in &readers {
+                assert_eq!(read(&log.store, selections), *expected, "seed {seed}, step {step}");
+                log.store.pin(&WANTED, selections, 0);
+            }
+        }
+        (0..20).for_each(|_| log.store.expire_pins());
+        assert_eq!(log.store.overlays().pinned_bytes(), 0);
+    }
+}
+
+#[test]
+fn a_write_is_copied_once_however_many_pins_precede_it() {
+    let added = [1, 100].map(|pins| {
+        let mut log = with_list(300);
+        for at in 0..pins {
+            log.run(1, &A, pop(at..at + 1));
+            pin(&mut log);
+        }
+        let before = log.store.overlays().pinned_bytes();
+        log.run(1, &A, pop(200..300));
+        log.store.overlays().pinned_bytes() - before
+    });
+    assert!(added[0] > 0 && added[0] == added[1], "{added:?}");
+}
+
+#[test]
 fn a_pin_ends_when_it_is_not_read_or_keeps_too_much() {
     let ends: [fn(&mut Log); 2] = [
         |log| (0..20).for_each(|_| log.store.expire_pins()),
