@@ -40,7 +40,8 @@ use super::task::{Call, Io, Outcome};
 const PAGE_BYTES: usize = 64 << 10;
 /// The estimated bytes per key in a page.
 const KEY_BYTES: usize = 64;
-const DEFAULT_COUNT: usize = 10;
+/// Redis's default is 10, but here each page takes a round trip to a majority.
+const DEFAULT_COUNT: usize = 256;
 /// The keys to request beyond `COUNT`, so that the page usually reaches a landmark.
 const LANDMARK_LOOKAHEAD: usize = 128;
 /// `RANDOMKEY` chooses among at least this many consecutive keys, and the next call among the following ones.
