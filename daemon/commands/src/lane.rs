@@ -8,7 +8,7 @@
 //! | Subject | Limit of the ordinary lane |
 //! |---|---|
 //! | Request or queued transaction | 1.5 MiB, or 8,192 words in one request |
-//! | Keys | 4,096 |
+//! | Keys | 4,096, or 8,192 with the undeclared ones of a script |
 //! | Rows | 32,768 read by one command, or 8,192 changed |
 //! | Data | 4 MiB read, one log entry written, or a value above 1.5 MiB |
 //! | Script | 100 ms and 32 MiB, or up to 1,124 ms and 96 MiB with a large input; its interpreter's allowance of memory |

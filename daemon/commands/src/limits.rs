@@ -92,7 +92,7 @@ pub const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// What one command, transaction or script may do in a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// The most keys that a unit names or writes.
+    /// The most keys that a unit names.
     pub keys: usize,
     /// The most keys that a unit uses, including those that a script only looks for.
     pub probed_keys: usize,
@@ -134,7 +134,8 @@ impl Limits {
     /// The limits of the ordinary lane. They keep a unit from occupying a gateway or a leader for more than about 20 ms.
     pub const SMALL: Self = Self {
         keys: 4096,
-        probed_keys: 4096,
+        // BullMQ deletes jobs in batches of 1,000, and looks for six keys of each.
+        probed_keys: 8192,
         entry_keys: KEYS_MAX,
         read_rows: 32_768,
         searched_rows: 2_000_000,
