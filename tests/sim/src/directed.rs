@@ -20,7 +20,7 @@ use crate::lab::operations::{self, backups, large_commits, outages};
 use crate::lab::redis::eviction::popularity;
 use crate::lab::redis::flushes as redis_flushes;
 use crate::lab::redis::{
-    batching, blocking, eviction, executors, grouped_transactions, multiplexing, pipelining, progress,
+    batching, blocking, eviction, executors, grouped_transactions, multiplexing, pins, pipelining, progress,
     pubsub, resends, scripts, separate_keys, threads, tracking, unpublished, watches, withdrawal, zones,
 };
 use crate::lab::sites::promotion;
@@ -220,6 +220,7 @@ table! {
         GroupedResultsMixed => in_both_modes(grouped_transactions::pipelines_that_share_transactions),
         UncertainBatchRepeated => in_both_modes(grouped_transactions::pipelines_that_share_transactions),
         PipelinedReadsUnvalidated => over_seeds(batching::pipelined_reads_keep_their_order),
+        PinnedReadUnchecked => over_seeds(pins::reads_of_rotating_lists),
         PublishBeforeCommit => over_seeds(pubsub::messages_through_failovers_and_splits),
         WatchUnguarded => with_seed_0(watches::a_key_that_comes_and_goes_during_exec),
         TrackedWithoutCheck => with_seed_0(tracking::caches_through_faults),

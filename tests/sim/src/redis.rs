@@ -37,6 +37,7 @@ mod notifications;
 mod policies;
 mod queues;
 pub(crate) mod replies;
+pub(crate) mod rings;
 mod roles;
 mod sequences;
 mod socket;

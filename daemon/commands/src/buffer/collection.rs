@@ -19,6 +19,8 @@ use crate::protocol::{Limit, Reply};
 
 /// Rows that a leader compares count as work too, so that a transaction with many searches cannot hold its list for long.
 const SEARCHED_ROWS_PER_WORK: u64 = 3;
+/// Comparing this many bytes in a search counts like copying one.
+const SEARCHED_BYTES_PER_BYTE: u64 = 16;
 /// Reading this many short rows as one range takes less memory and time than reading one row by its name.
 const RANGE_ROWS_PER_NAME: u64 = 2;
 const SHORT_ROW_BYTES: u64 = 128;
@@ -297,7 +299,10 @@ impl Collection<'_> {
         let pending = &pending[Index::Order as usize];
         let known = pending.mismatches(stored.index(Index::Order), value, from, skip);
         let (rows, bytes) = pending.comparison_cost(value);
-        self.buffer.spend(rows + known.unwrap_or(0) / SEARCHED_ROWS_PER_WORK, bytes)?;
+        let passed = known.unwrap_or(0);
+        let compared = passed * stored.element_bytes().min(value.len() as u64);
+        self.buffer
+            .spend(rows + passed / SEARCHED_ROWS_PER_WORK, bytes + compared / SEARCHED_BYTES_PER_BYTE)?;
         self.buffer.misses.searches += u32::from(known.is_err());
         known.map_err(|skip| self.interrupt([(Select::Search { from, skip, value: value.clone() }, 0)]))
     }

@@ -232,7 +232,7 @@ impl Pending {
         if self.changes.values().any(|change| change.value.as_ref() == Some(value)) {
             return Ok(0);
         }
-        match (stored.mismatches(value, next), from) {
+        match (stored.mismatches(value, next, from), from) {
             (Some(ranks), _) if ranks.is_empty() => Ok(0),
             (Some(ranks), End::Front) => {
                 let added = self.added.partition_point(|(_, rank)| *rank <= ranks.end) as u64;

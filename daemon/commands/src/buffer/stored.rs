@@ -158,6 +158,21 @@ impl Stored {
         }
     }
 
+    /// The distance from an end of the first row after `skip` others that is not yet compared with `value`. `None` if a
+    /// match or the other end comes first.
+    pub fn unsearched(&self, value: &Bytes, from: End, mut skip: u64) -> Option<u64> {
+        let order = self.index(Index::Order);
+        while skip < order.len {
+            let rank = if from == End::Front { skip } else { order.len - 1 - skip };
+            match order.mismatches(value, rank, from) {
+                None => return Some(skip),
+                Some(ranks) if ranks.is_empty() => break,
+                Some(ranks) => skip = if from == End::Front { ranks.end } else { order.len - ranks.start },
+            }
+        }
+        None
+    }
+
     /// What is known of the rows that a cut leaves.
     pub(super) fn without(&self, removal: &Removal) -> Self {
         let [names, order] = &self.indexes;
@@ -306,16 +321,27 @@ impl StoredIndex {
         });
     }
 
-    /// The ranks around `rank` that are known to differ from `value`. The range is empty if that row matches.
-    pub(super) fn mismatches(&self, value: &Bytes, rank: u64) -> Option<Range<u64>> {
-        if matches!(self.known(&(rank..rank + 1)), [(_, row)] if row.value == value) {
-            return Some(rank..rank);
+    /// The ranks around `rank` that are known to differ from `value`, as far as a search from this end can pass them. The
+    /// range is empty if that row matches.
+    pub(super) fn mismatches(&self, value: &Bytes, rank: u64, from: End) -> Option<Range<u64>> {
+        let searched = self.mismatches.get(value).and_then(|ranges| {
+            ranges.get(ranges.partition_point(|range| range.end <= rank)).filter(|range| range.start <= rank)
+        });
+        if searched.is_some() {
+            return searched.cloned();
         }
-        let ranges = self.mismatches.get(value)?;
-        ranges
-            .get(ranges.partition_point(|range| range.end <= rank))
-            .filter(|range| range.start <= rank)
-            .cloned()
+        // Rows that were read need no leader to compare them, which would cost a pass.
+        let at = self.rows.binary_search_by_key(&rank, |(rank, _)| *rank).ok()?;
+        let differs = |((own, row), distance): &(&(u64, Row), u64)| {
+            own.abs_diff(rank) == *distance && row.value != value
+        };
+        Some(match from {
+            End::Front => rank..rank + self.rows[at..].iter().zip(0..).take_while(differs).count() as u64,
+            End::Back => {
+                let count = self.rows[..=at].iter().rev().zip(0..).take_while(differs).count();
+                rank + 1 - count as u64..rank + 1
+            }
+        })
     }
 
     /// The rank and the value of a subkey, if it is a row that was read or lies between two adjacent ones.

@@ -387,6 +387,8 @@ mutations! {
         MergedTransactionCut,
         /// Pipelined reads of several partitions are answered without a check that their values existed together.
         PipelinedReadsUnvalidated,
+        /// A read of pinned versions is answered without a check that they existed together.
+        PinnedReadUnchecked,
         /// A write across partitions locks keys without checking that all its partitions are available.
         PartitionsNotProbed,
         /// After a conflict, an optimistic transaction tries again without taking a latch.

@@ -173,10 +173,11 @@ impl Gateway {
     /// The gateway's counters and gauges.
     pub fn stats(&self) -> Stats {
         let users = self.shared.logins.users().map_or(0, |users| users.count() as u64);
-        let Counts { conflicts, forwarded, escalated, scripts_aborted, lookups } =
+        let Counts { conflicts, passes, forwarded, escalated, scripts_aborted, lookups } =
             self.shared.executor.counts;
         Stats {
             conflicts,
+            passes,
             forwarded,
             scripts_aborted,
             txn_bytes: if self.is_bulk_lane() { 0 } else { self.shared.executor.txns.bytes },

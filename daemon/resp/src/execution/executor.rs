@@ -74,6 +74,7 @@ pub(crate) struct Counts {
     pub(crate) escalated: u64,
     /// The commits that failed because a key had changed.
     pub(crate) conflicts: u64,
+    pub(crate) passes: u64,
     pub(crate) scripts_aborted: u64,
     pub(crate) lookups: Lookups,
 }
@@ -129,6 +130,7 @@ impl Executor {
     pub(crate) fn trim_caches(&mut self, bytes: usize) -> usize {
         self.remote_units.sources.trim(bytes)
             + self.txns.contended.trim(bytes)
+            + self.txns.changing.trim(bytes)
             + self.txns.sequences.completed.trim(bytes)
             + self.declined_keys.trim(bytes)
             + self.routes.trim_caches(bytes)

@@ -3,8 +3,8 @@
 //! An evaluation that misses data is repeated, in another *pass*, once that data is read.
 //!
 //! No reply leaves an optimistic transaction before the values that it was computed from are known to have existed
-//! together. After a conflict the transaction takes a latch on its keys, so that its next attempt succeeds. Safety
-//! depends on the latch only if the transaction [lists keys](scopes).
+//! together. After a conflict the transaction takes a latch on its keys, so that its next attempt succeeds, but one that
+//! only reads first tries [pins]. Safety depends on the latch only if the transaction [lists keys](scopes).
 //!
 //! If a unit may write, the leaders answer its reads without consulting a majority, since the result is validated anyway:
 //!
@@ -34,6 +34,7 @@ mod postponed;
 mod read_ahead;
 mod receipts;
 mod scopes;
+mod searches;
 mod unacked;
 
 use std::time::Duration;
@@ -68,6 +69,7 @@ use latch::Latch;
 use lister::Lister;
 use memory::Memory;
 use scopes::{ScopeTask, Scopes};
+use searches::Searches;
 use unacked::UnackedSearch;
 pub(super) use unacked::removed_keys;
 
@@ -93,6 +95,8 @@ pub(super) struct Context<'a> {
     pub(super) backend: &'a mut Backend,
     /// The keys that caused conflicts, each with the time until which it counts as contended.
     pub(super) contended: &'a mut Cache<Bytes, Instant>,
+    /// The keys that have changed during a read, each with the time until which their readers ask for [pins] at once.
+    pub(super) changing: &'a mut Cache<Bytes, Instant>,
     pub(super) pipeline: &'a mut CommitPipeline,
     pub(super) sequences: &'a Sequences,
 }
@@ -129,6 +133,12 @@ pub(super) fn is_contended(contended: &Cache<Bytes, Instant>, now: Instant, key:
     contended.get(key).is_some_and(|until| now < *until)
 }
 
+/// The keys that a round has found changed. It must have read the `earlier` keys, in their order.
+fn changed_keys<'a>(earlier: impl Iterator<Item = (&'a Bytes, &'a Seen)>, round: &Round) -> Vec<Bytes> {
+    let changed = earlier.zip(&round.seen).filter(|((_, old), new)| !new.is_unchanged_since(old));
+    changed.map(|((key, _), _)| key.clone()).collect()
+}
+
 #[derive(Debug)]
 pub(super) enum Progress {
     Waits,
@@ -148,8 +158,8 @@ pub(super) type TxnResult = Result<Progress, Failure>;
 pub(super) enum Purpose {
     /// An attempt begins.
     Start,
-    /// To check that these pinned states existed together.
-    CheckPins(Vec<Seen>),
+    /// To check that these pinned states existed together. The round reads the keys with these indexes.
+    CheckPins(Vec<Seen>, Vec<usize>),
     /// The last pass has missed data.
     Supplement,
     /// The transaction has nothing to write, and checks that its keys are unchanged.
@@ -206,7 +216,7 @@ impl Phase {
     }
 }
 
-/// One try to read, evaluate and commit. After a conflict, [`Txn::take_latch`] replaces it.
+/// One try to read, evaluate and commit. A conflict replaces it.
 #[derive(Debug, Default)]
 struct Attempt {
     link: Link,
@@ -217,6 +227,8 @@ struct Attempt {
     is_pinned: bool,
     /// The number of passes that have missed data.
     passes: u32,
+    /// The searches that the last pass has missed.
+    searches: Searches,
     /// The number of demands that were met.
     supplies: u32,
     /// In the bulk lane, the number of rows that were read.
@@ -241,6 +253,8 @@ pub(super) struct Fallbacks {
     pub(super) is_suspect: bool,
     /// Whether a suspicion has been lifted before.
     was_suspect: bool,
+    /// How many attempts of a read have failed without a latch.
+    unlatched_failures: u32,
     /// The partitions that have not answered their last read of missed keys. Their keys are [postponed].
     stalled: SortedSet<GroupId>,
 }
@@ -270,7 +284,9 @@ pub(super) struct Txn {
     pub(super) allowance: Option<Allowance>,
     /// How many rounds of reads the transaction has begun.
     pub(super) rounds: u32,
+    /// The conflicts, and the passes that have missed data, which the executor has yet to count.
     pub(super) conflicts: u64,
+    pub(super) passes: u64,
 }
 
 impl Txn {
@@ -422,15 +438,15 @@ impl Txn {
             {
                 Ok(self.take_latch(cx))
             }
+            _ if self.is_unlatched_read() && self.hottest_key(cx).is_some() => Ok(self.read_pinned(cx)),
             // The commit or a validation exposes a stale read.
             _ if may_write => Ok(self.read(cx, Mode::Peek)),
             _ => Ok(self.read(cx, Mode::Confirmed)),
         }
     }
 
-    fn round(&mut self, cx: &mut Context<'_>, mode: Mode, wants: impl Into<Wants>) -> Round {
+    fn round(&mut self, cx: &mut Context<'_>, mode: Mode, mut wants: Wants) -> Round {
         self.rounds += 1;
-        let mut wants = wants.into();
         wants.is_look |= self.inputs.uses.is_recording();
         if self.may_follow(cx) {
             wants.for_each_selection(|key, selection| cx.pipeline.widen(key, selection));
@@ -459,6 +475,7 @@ impl Txn {
         }
         if self.attempt.is_pinned {
             wants.pin(|_| Some(Pinning::Keep));
+            wants.last = self.hottest_key(cx).filter(|_| !self.latch.is_held()).cloned();
         }
         self.begin_round(cx, mode, wants, Purpose::Start)
     }
@@ -475,6 +492,12 @@ impl Txn {
         Progress::Done
     }
 
+    /// Whether the transaction has no time to lose another attempt.
+    fn is_slow(&self, now: Instant) -> bool {
+        let Unit { submitted, deadline, .. } = self.units[0];
+        now > submitted + deadline.saturating_since(submitted) / SLOW_CONFLICT_SHARE
+    }
+
     /// Begins a new attempt, with a latch on its keys, unless the units are better off in another transaction.
     fn take_latch(&mut self, cx: &mut Context<'_>) -> Progress {
         if self.is_grouped && !mutated!(cx.backend, GroupedCommitWaits) {
@@ -484,6 +507,7 @@ impl Txn {
         if !self.scopes.is_empty() {
             return self.take_scopes(cx);
         }
+        self.attempt.is_pinned = self.may_pin_under_latch(cx.now);
         if self.policy().renews_latches {
             return self.take_renewable_latch(cx);
         }
@@ -495,10 +519,7 @@ impl Txn {
         };
         if self.units.iter().all(may_move) && self.inputs.spans_partitions(cx.backend) {
             // Units that stay after all must take a latch at once if they have no time to lose another commit.
-            let Unit { submitted, deadline, .. } = self.units[0];
-            if cx.now > submitted + deadline.saturating_since(submitted) / SLOW_CONFLICT_SHARE
-                && self.inputs.needs.len() <= SUSPECTED_KEYS_MAX
-            {
+            if self.is_slow(cx.now) && self.inputs.needs.len() <= SUSPECTED_KEYS_MAX {
                 self.inputs.needs.keys().for_each(|key| cx.mark_contended(key));
             }
             self.units.iter_mut().for_each(|unit| unit.contention.is_contested = true);
@@ -557,22 +578,6 @@ impl Txn {
         }
     }
 
-    /// Marks the keys that a round has found changed as contended, and returns whether there are any.
-    fn note_changes<'a>(
-        cx: &mut Context<'_>,
-        earlier: impl Iterator<Item = (&'a Bytes, &'a Seen)>,
-        round: &Round,
-    ) -> bool {
-        let mut has_changes = false;
-        for ((key, old), new) in earlier.zip(&round.seen) {
-            if !new.is_unchanged_since(old) {
-                cx.mark_contended(key);
-                has_changes = true;
-            }
-        }
-        has_changes
-    }
-
     /// Continues after an answer to the current round.
     fn on_read(&mut self, cx: &mut Context<'_>, handled: Result<(), Failure>) -> TxnResult {
         let Phase::Reading(round, purpose) = std::mem::take(&mut self.phase) else {
@@ -598,7 +603,7 @@ impl Txn {
                 .or_else(|it| self.retry_without_guesses(it)),
             _ if let Err(failure) = handled => Err(failure),
             Purpose::Start => self.on_started(cx, round),
-            Purpose::CheckPins(seen) => self.on_pins_checked(cx, &round, seen),
+            Purpose::CheckPins(seen, checked) => self.on_pins_checked(cx, &round, seen, &checked),
             Purpose::Validate => self.on_validated(cx, &round),
             Purpose::Probe(transaction) => self.submit(cx, transaction),
         }
@@ -615,10 +620,12 @@ impl Txn {
                 .results
                 .push(Ok(Done::Watches(self.inputs.needs.keys().zip(round.seen).map(watch).collect())));
             Ok(Progress::Done)
-        } else if self.attempt.is_pinned && round.seen.iter().any(|seen| seen.collection.is_some()) {
+        } else if self.attempt.is_pinned
+            && (!self.latch.is_held() || round.seen.iter().any(|seen| seen.collection.is_some()))
+        {
             self.on_pinned(cx, round)
         } else {
-            Self::note_changes(cx, self.inputs.seen.iter(), &round);
+            changed_keys(self.inputs.seen.iter(), &round).iter().for_each(|key| cx.mark_contended(key));
             let is_atomic = round.is_atomic();
             let mut seen = round.into_seen();
             let needs = std::mem::take(&mut self.inputs.needs);
@@ -628,8 +635,13 @@ impl Txn {
         }
     }
 
-    /// Starts over after a key has changed between two reads.
-    fn on_changed(&mut self, cx: &mut Context<'_>) -> TxnResult {
+    /// Starts over after these keys have changed between two reads.
+    fn on_changed(&mut self, cx: &mut Context<'_>, changed: &[Bytes]) -> TxnResult {
+        self.units[0].contention.outlasts_pins |= self.attempt.is_pinned;
+        if let Some(progress) = self.retry_with_pins(cx, changed) {
+            return Ok(progress);
+        }
+        changed.iter().for_each(|key| cx.mark_contended(key));
         if self.may_take_latch() {
             Ok(self.take_latch(cx))
         } else if self.units[0].is_pipeline() {

@@ -159,6 +159,8 @@ pub(super) struct Round {
     /// For each request, the indexes of the keys that it reads.
     parts: Vec<Vec<usize>>,
     in_flight: usize,
+    /// The sorted indexes of the keys in the latest request, if [`Wants::last`] has made it wait for all other answers.
+    last_part: Vec<usize>,
     /// Present in the bulk lane, where a partition may need many requests.
     pages: Option<Box<Pages>>,
     pub(super) bytes: usize,
@@ -174,6 +176,8 @@ pub(super) struct Wants {
     optional: Vec<bool>,
     /// The pinning of each key, which all its requests repeat. Empty if no key has one.
     pinnings: Vec<Option<Pinning>>,
+    /// A key whose partition is read once all others have answered, unless the round reads in pages.
+    pub(super) last: Option<Bytes>,
     /// Whether caches must not count the reads as uses.
     pub(super) is_look: bool,
 }
@@ -234,10 +238,21 @@ impl Round {
         let mut wants = wants.into();
         let optional = std::mem::take(&mut wants.optional);
         let seen = vec![Seen::default(); wants.keys.len()];
-        let (unsent, parts) = Default::default();
+        let (unsent, parts, last_part) = Default::default();
         let pages = backend.limits.policy().reads_in_pages.then(Box::default);
-        let mut round =
-            Self { reader, mode, deadline, wants, seen, unsent, parts, in_flight: 0, pages, bytes: 0 };
+        let mut round = Self {
+            reader,
+            mode,
+            deadline,
+            wants,
+            seen,
+            unsent,
+            parts,
+            in_flight: 0,
+            last_part,
+            pages,
+            bytes: 0,
+        };
         round.plan(backend, 0..round.wants.keys.len());
         if !optional.is_empty() && round.pages.is_some() {
             // Only a partition's first page, which is taken from the end, waits for the earlier writers of its keys.
@@ -275,19 +290,31 @@ impl Round {
             bytes += selection.encoded_len();
             bytes <= SELECTION_BYTES_MAX
         };
-        // Two places remain for `Selector::Look` and `Selector::Dates`.
-        all.take(SELECTIONS_MAX - 2).take_while(fits).collect()
+        // Places remain for the pins, `Selector::Look` and `Selector::Dates`.
+        let pins = self.wants.pinnings.len().min(part.len());
+        all.take(SELECTIONS_MAX.saturating_sub(pins + 2)).take_while(fits).collect()
     }
 
     fn send(&mut self, backend: &mut Backend) {
         if self.pages.is_some() {
             return self.send_pages(backend);
         }
+        let last =
+            self.wants.last.as_ref().and_then(|key| self.unsent.remove_entry(&first_slot(backend, key)));
         while (self.in_flight == 0 || !matches!(self.mode, Mode::Latch { .. }))
             && let Some((_, part)) = self.unsent.pop_first()
         {
             let selections = self.selections(&part);
             self.request(backend, self.mode, (part, selections));
+        }
+        match last {
+            Some((_, mut part)) if self.in_flight == 0 => {
+                let selections = self.selections(&part);
+                self.request(backend, self.mode, (part.clone(), selections));
+                part.sort_unstable();
+                self.last_part = part;
+            }
+            _ => self.unsent.extend(last),
         }
     }
 
@@ -321,6 +348,7 @@ impl Round {
         };
         backend.submit(Owner::Part(self.reader, self.parts.len()), request, self.deadline);
         self.parts.push(part);
+        self.last_part.clear();
         self.in_flight += 1;
     }
 
@@ -427,6 +455,11 @@ impl Round {
 
     pub(super) const fn is_complete(&self) -> bool {
         self.in_flight == 0
+    }
+
+    /// Whether the key with this index was read by the request for [`Wants::last`], after all others had been answered.
+    pub(super) fn has_read_last(&self, at: usize) -> bool {
+        self.last_part.binary_search(&at).is_ok()
     }
 
     /// Whether the round is one linearizable read.

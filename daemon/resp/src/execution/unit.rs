@@ -167,6 +167,8 @@ pub(super) struct Contention {
     pub(super) is_queued: bool,
     /// Whether the unit spans partitions, and has met other writers.
     pub(super) is_contested: bool,
+    /// Whether a key has changed after a read had got its pins, which therefore do not suffice.
+    pub(super) outlasts_pins: bool,
     /// For each of the unit's first 64 uses of keys, whether other units were queued for that key.
     pub(super) busy_keys: u64,
     /// Contended keys that the unit uses without declaring them. It queues for them as for its declared keys.

@@ -8,6 +8,7 @@ mod faults;
 pub(crate) mod flushes;
 pub(crate) mod grouped_transactions;
 pub(crate) mod multiplexing;
+pub(crate) mod pins;
 pub(crate) mod pipelining;
 pub(crate) mod progress;
 pub(crate) mod pubsub;

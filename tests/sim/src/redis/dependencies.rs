@@ -6,13 +6,15 @@ use super::call::Call;
 use super::connection::Connection;
 use super::histories::dependencies::Unit;
 use super::replies::{ids, number};
-use super::units;
+use super::{rings, units};
 use crate::check::Check;
 
 /// The databases of the lists that are in use at any time.
 const DATABASES: [u8; 5] = [0, 0, 1, 0, 2];
 /// After this many units, the oldest list is replaced by a new one.
 const ROTATION: usize = 24;
+/// These lists are read in one round, so this many steps in a million use the longer [rings] instead.
+const RING_CHANCE: u32 = 300_000;
 
 /// The commands that select a list's database, and then append an ID or read the list. Names repeat across databases.
 fn access(list: usize, append: Option<usize>) -> [String; 2] {
@@ -26,6 +28,10 @@ fn access(list: usize, append: Option<usize>) -> [String; 2] {
 
 pub(super) async fn work(mut io: Connection) -> Check {
     while io.think().await {
+        if io.dice.chance(RING_CHANCE) {
+            rings::work(&mut io).await?;
+            continue;
+        }
         let id = io.ledger().dependencies.units.len();
         let mut lists: Vec<usize> = (id / ROTATION..).take(DATABASES.len()).collect();
         io.dice.shuffle(&mut lists);

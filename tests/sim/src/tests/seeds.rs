@@ -92,6 +92,7 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
         "model_writes",
         "model_large_reads",
         "dependent_units",
+        "rings_read",
         "jobs_delivered",
         "waiters_woken",
         "messages_received",

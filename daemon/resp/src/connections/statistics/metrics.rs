@@ -50,6 +50,8 @@ stats! {
     pub(crate) unavailable: u64,
     pub(crate) uncertain: u64,
     pub(crate) conflicts: u64,
+    /// The number of evaluations that have missed data.
+    pub passes: u64,
     pub(crate) forwarded: u64,
     pub(crate) bulk_units: u64,
     pub(crate) extensions: u64,

@@ -1,11 +1,10 @@
 //! Decides where and how a unit runs, and takes it there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_instrument::mutated;
-use haystack_wire::Instant;
 use haystack_wire::message::blind_write::BlindWrite;
 
 use super::Executor;
@@ -100,7 +99,7 @@ impl Executor {
             } else {
                 Next::Read
             };
-        } else if unit.method != Method::QueuedTxn && !(spans && self.is_contended_read(now, unit)) {
+        } else if unit.method != Method::QueuedTxn && !(spans && self.is_contended_read(backend, unit)) {
             return Next::Start;
         }
         // A write that is never sent has a known outcome, so its client can repeat it on another daemon. And one that
@@ -154,11 +153,15 @@ impl Executor {
         wakes
     }
 
-    /// Whether writers would keep invalidating a read of several partitions.
-    fn is_contended_read(&self, now: Instant, unit: &Unit) -> bool {
-        let mut is_found = false;
-        unit.for_each_key(|key, _| is_found |= is_contended(&self.txns.contended, now, key));
-        is_found && !matches!(unit.kind, Kind::Watch | Kind::Pipeline(_))
+    /// Whether a read has contended keys in several partitions, so that writers would keep invalidating it.
+    fn is_contended_read(&self, backend: &Backend, unit: &Unit) -> bool {
+        let mut partitions = BTreeSet::new();
+        unit.for_each_key(|key, _| {
+            if is_contended(&self.txns.contended, backend.now, key) {
+                partitions.insert(backend.partition(key));
+            }
+        });
+        partitions.len() > 1 && !matches!(unit.kind, Kind::Watch | Kind::Pipeline(_))
     }
 
     /// Starts the pushes for which clients were woken. Those clients' attempts have been submitted.

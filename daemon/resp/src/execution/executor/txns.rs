@@ -28,6 +28,8 @@ pub(crate) struct Txns {
     pub(super) running: BTreeMap<u64, Box<Txn>>,
     /// See [`Context::contended`].
     pub(super) contended: Cache<Bytes, Instant>,
+    /// See [`Context::changing`].
+    pub(super) changing: Cache<Bytes, Instant>,
     pub(super) pipeline: CommitPipeline,
     pub(super) sequences: Sequences,
     /// The transactions whose commits are in the pipeline, and whose units have left the queues.
@@ -59,8 +61,9 @@ impl Txns {
         backend: &'a mut Backend,
         id: u64,
     ) -> Option<(&'a mut Txn, Context<'a>)> {
-        let Self { running, contended, pipeline, sequences, .. } = self;
-        Some((running.get_mut(&id)?, Context { now: backend.now, backend, contended, pipeline, sequences }))
+        let Self { running, contended, changing, pipeline, sequences, .. } = self;
+        let cx = Context { now: backend.now, backend, contended, changing, pipeline, sequences };
+        Some((running.get_mut(&id)?, cx))
     }
 }
 
@@ -135,6 +138,7 @@ impl Executor {
             self.batcher.release(id);
         }
         self.counts.conflicts += std::mem::take(&mut txn.conflicts);
+        self.counts.passes += std::mem::take(&mut txn.passes);
         let is_cancelled = txn.phase.may_abandon()
             && txn.units.iter().any(|unit| self.states.cancelled.contains(&unit.owner));
         let has_outgrown_lane = txn.has_outgrown_lane(cx.now);

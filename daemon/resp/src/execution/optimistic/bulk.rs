@@ -14,7 +14,6 @@ use super::evaluation::Evaluation;
 use super::{Context, Phase, Progress, Purpose, Txn, TxnResult};
 use crate::execution::backend::{Outcome, Owner, Reader};
 use crate::execution::snapshot::Mode;
-use crate::execution::unit::Unit;
 
 /// The most bytes in an ordinary commit of the bulk lane. The rest of a log entry is left for the states of other partitions' keys.
 const ENTRY_BYTES_MAX: usize = 2 << 20;
@@ -63,8 +62,6 @@ impl Txn {
     pub(super) fn take_renewable_latch(&mut self, cx: &mut Context<'_>) -> Progress {
         let latch = self.latch.id.unwrap_or_else(|| cx.backend.rng.below(u64::MAX));
         self.evaluation = Evaluation::default();
-        // If pins do not suffice, the next latch lasts until the transaction ends.
-        self.attempt.is_pinned = self.latch.count == 0 && !self.units.iter().any(Unit::writes);
         self.latch.count += 1;
         self.read(cx, Mode::Renewable { latch })
     }

@@ -30,7 +30,7 @@ use haystack_wire::message::latch::CommitOptions;
 
 use super::bulk::fits_entry;
 use super::receipts::receipts;
-use super::{Context, Phase, Progress, Purpose, Txn, TxnResult};
+use super::{Context, Phase, Progress, Purpose, Txn, TxnResult, changed_keys};
 use crate::execution::backend::{Failure, Outcome, Owner, Reader};
 use crate::execution::snapshot::{Mode, Round, Seen, Wants};
 use crate::execution::unit::{Done, Unit};
@@ -282,13 +282,15 @@ impl Txn {
     }
 
     pub(super) fn on_validated(&mut self, cx: &mut Context<'_>, round: &Round) -> TxnResult {
-        if !Self::note_changes(cx, self.unisolated(), round) {
+        let changed = changed_keys(self.unisolated(), round);
+        if changed.is_empty() {
             self.check_scopes(cx)
         } else if (self.policy().commits_in_parts || self.latch.is_held() && self.absences().is_empty())
             && self.unisolated().map(|(_, seen)| seen.version()).eq(round.seen.iter().map(Seen::version))
         {
             // An absent key appears changed if it shares a bucket with a deleted one, even under a latch. A commit tests
             // it under a lock, but cannot tell whether a watched key was set and deleted again.
+            changed.iter().for_each(|key| cx.mark_contended(key));
             let test = Transaction { conditions: self.conditions(&[]), ..Transaction::default() };
             if self.policy().commits_in_parts {
                 Ok(self.submit_large(cx, test))
@@ -296,7 +298,7 @@ impl Txn {
                 self.submit(cx, test)
             }
         } else {
-            self.on_changed(cx)
+            self.on_changed(cx, &changed)
         }
     }
 }

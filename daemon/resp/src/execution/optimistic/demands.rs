@@ -47,7 +47,8 @@ impl Txn {
     /// Starts the read for a demand, unless the transaction declines it.
     pub(in crate::execution) fn handle_demand(&mut self, cx: &mut Context<'_>, demand: Demand) {
         if let Some(needs) = self.plan_demand(cx, demand) {
-            self.phase = Phase::Supplying(self.round(cx, Mode::Peek, &needs), needs);
+            let wants = self.wants_of_missed(&needs);
+            self.phase = Phase::Supplying(self.round(cx, Mode::Peek, wants), needs);
         }
     }
 

@@ -22,8 +22,10 @@ use crate::execution::backend::too_much_data;
 use crate::execution::lookups::Lookups;
 use crate::execution::unit::{Done, Step, Unit, Watch};
 
-/// A pass ends once this many commands of a transaction wait for searches, since one answer rarely serves more.
-const SEARCHES_MAX: u32 = 8;
+/// A pass ends once this many commands of a transaction wait for searches, and a few more for each finished step. The
+/// passes thus grow geometrically, and one soon notices if the transaction exceeds a limit.
+const SEARCHES_MIN: u32 = 8;
+const SEARCHES_PER_FINISHED_STEP: u32 = 3;
 
 /// The most lengths that an origin is told. The leader's `Wait` queries cover any further keys.
 const LENGTHS_MAX: usize = 16;
@@ -41,6 +43,8 @@ pub(in crate::execution) struct Evaluation {
     end: Option<Position>,
     /// The last position before the first miss at which the pass could have ended.
     before_misses: Position,
+    /// The number of steps before the first miss.
+    finished_steps: u32,
     pub(in crate::execution) buffer: WriteBuffer,
     /// The results of the finished units.
     pub(in crate::execution) results: Vec<Result<Done, LimitError>>,
@@ -74,6 +78,11 @@ impl Evaluation {
         *self = Self { end, ..Self::new(inputs, self.seed) };
     }
 
+    /// Whether no command or transaction precedes the one that has missed data first.
+    pub(super) const fn misses_at_once(&self) -> bool {
+        matches!(self.before_misses, (0, 0))
+    }
+
     pub(super) const fn position(&self) -> Position {
         (self.results.len(), self.replies.len())
     }
@@ -104,7 +113,8 @@ impl Evaluation {
             }
             let is_independent = unit.may_end_before(self.replies.len());
             // A search can take many passes, each of which would evaluate the later commands in vain.
-            if self.buffer.misses.searches >= if is_independent { 1 } else { SEARCHES_MAX } {
+            let searches_max = SEARCHES_MIN + SEARCHES_PER_FINISHED_STEP * self.finished_steps;
+            if self.buffer.misses.searches >= if is_independent { 1 } else { searches_max } {
                 break;
             }
             if self.buffer.misses.is_empty() && is_independent {
@@ -152,6 +162,7 @@ impl Evaluation {
             self.writers.push(self.results.len());
         }
         self.publishers.resize(self.buffer.outbox.publications.len(), self.results.len());
+        self.finished_steps += u32::from(self.buffer.misses.is_empty());
         self.reply_bytes += reply.size();
         if self.limits.policy().reserves_memory && !self.buffer.meter.keeps_reply(reply.footprint()) {
             reply = Reply::Nil;

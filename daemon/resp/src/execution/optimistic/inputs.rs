@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use haystack_commands::buffer::{Listings, Meter, Misses, Need, Needs, Outbox, Uses, WriteBuffer};
+use haystack_commands::buffer::{Listings, Meter, Misses, Need, Needs, Outbox, Stored, Uses, WriteBuffer};
 use haystack_commands::limits::Limits;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::data::{Action, Condition, Op, Test};
@@ -115,6 +115,10 @@ impl Inputs {
         }
     }
 
+    pub(super) fn collection(&self, key: &[u8]) -> Option<&Stored> {
+        self.seen.get(key)?.collection.as_deref()
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.listings.bytes
             + self.seen.values().map(Seen::bytes).chain(self.discovered.iter().map(Bytes::len)).sum::<usize>()
@@ -161,6 +165,10 @@ impl Inputs {
                 *old = new;
             } else if old.version() != new.version() {
                 changed = Some(key.clone());
+                if old.sparse.is_some() {
+                    // No leader pins a string, so the next attempt asks for these bytes in its first round.
+                    need.selects.extend(missed.selects.clone());
+                }
             } else if let (Some(stored), Some(more)) = (&mut old.collection, new.collection) {
                 is_confirmed &= missed.selects.keys().all(|select| more.lacks(select));
                 Arc::make_mut(stored).merge(Arc::unwrap_or_clone(more));

@@ -20,9 +20,10 @@ use haystack_wire::message::rows::Select;
 use super::evaluation::Evaluation;
 use super::inputs::Supplement;
 use super::lister::Lister;
+use super::searches::Searches;
 use super::{Context, Phase, Progress, Purpose, Txn, TxnResult, check_key_count, is_contended};
 use crate::execution::backend::{Failure, Owner, Reader};
-use crate::execution::snapshot::{Mode, Seen, Wants};
+use crate::execution::snapshot::{Mode, Seen};
 use crate::execution::task::{self, Task};
 use crate::execution::unit::Unit;
 
@@ -158,6 +159,7 @@ impl Txn {
     /// Reads what the finished pass has missed.
     pub(super) fn supplement(&mut self, cx: &mut Context<'_>) -> TxnResult {
         self.attempt.passes += 1;
+        self.passes += 1;
         if self.is_grouped && self.attempt.passes > GROUPED_PASSES_MAX {
             return Ok(self.abandon());
         }
@@ -276,6 +278,7 @@ impl Txn {
         // More rows of the same versions belong to the same snapshot, whenever they are read.
         self.attempt.is_atomic &= new_keys().next().is_none();
         read_rows_ahead(missed, self.attempt.passes, 0);
+        self.attempt.searches = Searches::of(missed);
         self.inputs.earlier_bytes = self.inputs.bytes();
         if self.inputs.limits.policy().reads_in_pages {
             self.inputs.widen(missed);
@@ -289,10 +292,7 @@ impl Txn {
     fn request_missed(&mut self, cx: &mut Context<'_>) -> Progress {
         self.attempt.supplement_start = cx.now;
         self.attempt.effort.begin_read(cx.now);
-        let mut wants = Wants::from(&self.evaluation.buffer.misses.needs);
-        if self.attempt.is_pinned {
-            wants.pin(|key| self.inputs.pinning_of(key));
-        }
+        let wants = self.wants_of_missed(&self.evaluation.buffer.misses.needs);
         // Nothing would expose a stale read in a scope.
         let mode = if self.scopes.is_empty() { Mode::Peek } else { Mode::Confirmed };
         self.begin_round(cx, mode, wants, Purpose::Supplement)
@@ -314,15 +314,8 @@ impl Txn {
             Supplement::Confirms => self.conclude(cx),
             Supplement::Extends => {
                 mutate!(cx.backend, GuessCommitted => if !misses.has_interrupted { return self.conclude(cx) });
-                // An answer holds about 1 MiB of rows. A pass for each would take quadratic time.
-                // But a delivery needs no more than it can return, so there is one whenever the bytes have doubled.
-                let delivered_bytes = self.inputs.limits.delivered_bytes;
-                let doublings = |bytes: usize| (bytes as u64 / delivered_bytes).checked_ilog2();
-                if self.policy().reads_in_pages
-                    && doublings(self.inputs.earlier_bytes) == doublings(self.read_bytes)
-                    && let needs = self.inputs.unanswered(&misses.needs)
-                    && !needs.is_empty()
-                {
+                let needs = self.unfinished(&misses.needs);
+                if !needs.is_empty() {
                     self.evaluation.buffer = Default::default();
                     self.evaluation.buffer.misses =
                         Misses { needs, has_interrupted: true, ..Misses::default() };
@@ -333,10 +326,25 @@ impl Txn {
                 self.evaluation.repeat(&self.inputs, self.attempt.passes >= SHARED_PASSES_MAX);
                 self.evaluate(cx)
             }
-            Supplement::Conflicts(key) => {
-                cx.mark_contended(&key);
-                self.on_changed(cx)
-            }
+            Supplement::Conflicts(key) => self.on_changed(cx, &[key]),
         }
+    }
+
+    /// What remains to be read before another pass is worth its cost. An answer holds about 1 MiB of rows, or a part of one
+    /// search, and a pass for each would take quadratic time.
+    fn unfinished(&mut self, missed: &Needs) -> Needs {
+        // A delivery needs no more than it can return, so there is a pass whenever the bytes have doubled.
+        let delivered_bytes = self.inputs.limits.delivered_bytes;
+        let doublings = |bytes: usize| (bytes as u64 / delivered_bytes).checked_ilog2();
+        let mut needs = Needs::new();
+        if self.policy().reads_in_pages && doublings(self.inputs.earlier_bytes) == doublings(self.read_bytes)
+        {
+            needs = self.inputs.unanswered(missed);
+        }
+        // Searches do not go on while other commands could commit without them, or a predecessor's writes hide their results.
+        if self.evaluation.misses_at_once() && !self.is_grouped && !self.attempt.link.has_predecessors() {
+            self.attempt.searches.add_next(&self.inputs, &mut needs);
+        }
+        needs
     }
 }

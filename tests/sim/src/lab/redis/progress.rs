@@ -52,7 +52,7 @@ fn start_contended(seed: u64, partitions: u32, mutations: Mutations) -> Result<C
 }
 
 /// Runs the clients for longer than a command's timeout, and waits until they have stopped.
-fn run_clients(sim: &mut Cluster) -> Check {
+pub(super) fn run_clients(sim: &mut Cluster) -> Check {
     sim.pass(2 * SECONDS)?;
     sim.heal(|_| false);
     sim.world.stop_clients();

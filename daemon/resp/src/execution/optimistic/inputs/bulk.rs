@@ -34,10 +34,6 @@ fn extend_walks(need: &mut Need, stored: &Stored, budget: &mut u64) {
 }
 
 impl Inputs {
-    pub(super) fn collection(&self, key: &[u8]) -> Option<&Stored> {
-        self.seen.get(key)?.collection.as_deref()
-    }
-
     /// Adds to a pass's misses what the next passes would probably miss.
     pub(in crate::execution) fn widen(&self, missed: &mut Needs) {
         let mut budget = (self.limits.result_bytes.saturating_sub(self.earlier_bytes) / AHEAD_SHARE) as u64;

@@ -35,6 +35,7 @@ mod pipe;
 mod pubsub;
 mod resends;
 mod reserved;
+mod searches;
 mod shared_connections;
 mod store;
 mod streams_and_bits;

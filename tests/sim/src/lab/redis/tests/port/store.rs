@@ -9,7 +9,7 @@ use haystack_client::core::AdminTarget;
 use haystack_core::config::StorageLimits;
 use haystack_core::mutation::Mutations;
 use haystack_resp::limits::TIMEOUT;
-use haystack_resp::{Service, Users};
+use haystack_resp::{Service, Stats, Users};
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminRequest;
@@ -136,6 +136,10 @@ pub(super) struct Work {
     pub(super) entries: u64,
     /// The bytes that all processes have sent each other.
     pub(super) bytes: u64,
+    /// The evaluations that have missed data, and so were repeated.
+    pub(super) passes: u64,
+    /// The latches that the leaders have granted.
+    pub(super) latches: u64,
 }
 
 /// A running cluster. Its daemons are numbered from 0.
@@ -272,20 +276,36 @@ impl Store {
             let partitions = &references.map().unwrap().partitions;
             partitions.iter().filter_map(|it| references.get(it.group)).map(|log| log.own()).sum()
         };
-        let before = self.inspect(entries);
+        let latches = |world: &World| world.stores().map(|store| store.stats().turns_granted).sum::<u64>();
+        let passes = || (0..self.daemons).map(|daemon| self.stats(daemon).passes).sum::<u64>();
+        let before = Work {
+            entries: self.inspect(entries),
+            bytes: 0,
+            passes: passes(),
+            latches: self.inspect(latches),
+        };
         self.lab.borrow_mut().sim.world.packets.tap = Some(Vec::new());
         commands();
         let sent = self.lab.borrow_mut().sim.world.packets.tap.take().unwrap();
         let bytes = sent.iter().map(|datagram| datagram.bytes.len() as u64).sum();
-        Work { entries: self.inspect(entries) - before, bytes }
+        Work {
+            entries: self.inspect(entries) - before.entries,
+            bytes,
+            passes: passes() - before.passes,
+            latches: self.inspect(latches) - before.latches,
+        }
+    }
+
+    fn stats(&self, daemon: usize) -> Stats {
+        self.with_gateway(daemon, |driver| {
+            driver.threads.gateways().for_each(|gateway| gateway.publish_stats());
+            driver.pool.stats()
+        })
     }
 
     /// A counter or gauge of a daemon's Redis port, by the name of its metric.
     pub(super) fn metric(&self, daemon: usize, name: &str) -> u64 {
-        let stats = self.with_gateway(daemon, |driver| {
-            driver.threads.gateways().for_each(|gateway| gateway.publish_stats());
-            driver.pool.stats()
-        });
+        let stats = self.stats(daemon);
         stats.counters().chain(stats.gauges()).find(|it| it.name == name).expect(name).count
     }
 
