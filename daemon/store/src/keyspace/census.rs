@@ -15,7 +15,8 @@ use crate::tables::{Table, leading_number};
 const SAMPLED_DEADLINES: usize = 32;
 
 impl Keyspace {
-    /// Counts the keys that exist at `time`, with the same accuracy as [`Self::count`].
+    /// Counts the keys that exist at `time`, in bounded time. While thousands of expired keys wait to be freed, a
+    /// database's count can be too high by the number of live keys with a deadline outside it.
     ///
     /// # Errors
     /// If the group does not own `slot`.
@@ -32,12 +33,15 @@ impl Keyspace {
             counts.keys -= tombstone.keys;
             counts.expiring -= tombstone.expiring;
         }
-        for key in self.uncounted(time) {
-            if let Some(database) = Database::showing(&key) {
-                let counts = &mut databases[usize::from(database.number())];
-                counts.keys -= 1;
-                counts.expiring -= 1;
-            }
+        let mut examined = [0; Database::COUNT as usize];
+        for database in self.uncounted(time).filter_map(|key| Database::showing(&key)) {
+            examined[usize::from(database.number())] += 1;
+        }
+        for (counts, examined) in databases.iter_mut().zip(examined) {
+            // Both are lower bounds on the database's expired keys.
+            let expired = self.expired_among(counts.expiring, time).max(examined);
+            counts.keys -= expired;
+            counts.expiring -= expired;
         }
         while databases.pop_if(|counts| counts.keys == 0).is_some() {}
         Ok(Census { slots: self.rows.slots(), databases })

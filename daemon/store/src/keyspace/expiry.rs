@@ -22,8 +22,8 @@ const TIMER_HORIZON: u64 = 365 * 24 * 3600 * 1_000_000;
 pub(super) const FREE_KEY_BYTES: usize = 64 * 1024;
 /// This many bytes of a value beyond [`COPIED_MAX`] count as one byte of its key, since returning memory to the kernel takes time.
 const VALUE_BYTES_PER_KEY_BYTE: usize = 1024;
-/// The maximum number of expired keys that [`Keyspace::count`] subtracts, which bounds its scan.
-pub(crate) const UNCOUNTED_MAX: usize = 4096;
+/// The maximum number of expired keys that a count examines one by one.
+const UNCOUNTED_MAX: usize = 4096;
 
 impl Keyspace {
     /// How many keys have a deadline, including those that have expired and are not freed yet.
@@ -84,12 +84,23 @@ impl Keyspace {
             .count()
     }
 
-    /// How many keys exist at `time`. Too high if more than `UNCOUNTED_MAX` expired keys are waiting to be freed.
+    /// How many keys exist at `time`. It can be too high while thousands of expired keys and flushed keys with a deadline
+    /// are both waiting to be freed.
     pub fn count(&self, time: u64) -> u64 {
-        self.rows.records().len() - self.rows.tombstones.keys() - self.uncounted(time).count() as u64
+        let flushed: u64 = self.rows.tombstones.iter().map(|it| it.expiring).sum();
+        let expired =
+            self.expired_among(self.expiring() - flushed, time).max(self.uncounted(time).count() as u64);
+        self.rows.records().len() - self.rows.tombstones.keys() - expired
     }
 
-    /// The expired keys that a count at `time` subtracts. Flushed keys are subtracted by their tombstones.
+    /// How many of any `expiring` keys with a deadline must have expired at `time`, in logarithmic time. All other keys
+    /// with a deadline cannot account for more than their own number of the due ones, so no live key is counted.
+    pub(super) fn expired_among(&self, expiring: u64, time: u64) -> u64 {
+        let due = self.rows.table(Table::Schedule).rank(&time.saturating_add(1).to_be_bytes());
+        due.saturating_sub(self.expiring() - expiring)
+    }
+
+    /// The first keys that have expired at `time`. Flushed keys are subtracted by their tombstones.
     pub(super) fn uncounted(&self, time: u64) -> impl Iterator<Item = Key> {
         let due = self
             .rows

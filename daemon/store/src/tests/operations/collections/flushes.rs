@@ -54,6 +54,21 @@ impl Log {
     }
 }
 
+#[test]
+fn a_backlog_of_expired_keys_is_not_counted() {
+    let mut log = Log::with_keys(6000);
+    log.run(2, &stored(0, "later"), set("v", Expiry::After(9000)));
+    log.run(2, &stored(1, "permanent"), set("v", Expiry::Never));
+    let counts = |log: &Log, time| {
+        let census = log.store.keys().census(Slot(0), time).unwrap().databases;
+        (log.store.keys().count(time), Vec::from_iter(census.iter().map(|it| (it.keys, it.expiring))))
+    };
+    assert_eq!(counts(&log, SECOND), (6002, vec![(6001, 6001), (1, 0)]));
+    assert_eq!(counts(&log, SECOND + 1), (2, vec![(1, 1), (1, 0)]));
+    assert!(log.flush(3, 0, "k1"));
+    assert_eq!(counts(&log, SECOND + 1), (2, vec![(1, 1), (1, 0)]));
+}
+
 /// Everything that a reader can see.
 fn contents(store: &Store) -> impl PartialEq + std::fmt::Debug + use<> {
     assert_eq!(store.collections().check(), Ok(()));
