@@ -1,6 +1,7 @@
 //! Compares the daemon's Redis port on loopback with a Valkey primary that has two asynchronous replicas.
 
 mod bulk;
+mod commands;
 mod costs;
 mod queues;
 mod rates;
@@ -37,13 +38,17 @@ pub(crate) struct Options {
         long,
         default_value = "get,set,set-p16,get-p16,hset",
         use_delimiter = true,
-        possible_values = &[workloads::names(), vec![bulk::NAME, costs::NAME]].concat()
+        possible_values = &[workloads::names(), vec![bulk::NAME, commands::NAME, costs::NAME]].concat()
     )]
     workloads: Vec<String>,
     /// Ratios that `costs` measures [default: all]
     #[structopt(long, use_delimiter = true, possible_values = &costs::ratio_names())]
     ratios: Vec<String>,
-    /// Seconds per measurement
+    /// Commands that `commands` measures [default: all]
+    #[structopt(long, use_delimiter = true, case_insensitive = true, hide_possible_values = true)]
+    #[structopt(possible_values = &Vec::from_iter(haystack_resp::command_names()))]
+    commands: Vec<String>,
+    /// Seconds per measurement; `commands` takes a hundredth of that
     #[structopt(long, default_value = "3", parse(try_from_str = seconds))]
     duration: Duration,
 }
@@ -78,8 +83,11 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
     if is_selected(bulk::NAME) {
         tables += &bulk::run(options)?.to_string();
     }
+    let mut result = if is_selected(commands::NAME) { commands::run(options, &mut tables) } else { Ok(()) };
     let mut ratios = Samples::new("Processor time of all servers");
-    let result = if is_selected(costs::NAME) { costs::run(options, &mut ratios) } else { Ok(()) };
+    if is_selected(costs::NAME) {
+        result = result.and(costs::run(options, &mut ratios));
+    }
     print!("{}; filled with {} keys\n{tables}{ratios}", machine(), options.fill.records().keys);
     result
 }

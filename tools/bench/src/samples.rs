@@ -132,6 +132,15 @@ impl Samples {
             .collect()
     }
 
+    /// Keeps the `count` rows with the highest medians, highest first.
+    pub(crate) fn keep_highest(&mut self, count: usize) {
+        let highest = |row: &str| self.medians(row).into_iter().map(|(_, it)| it).fold(f64::MIN, f64::max);
+        let mut rows = self.rows.clone();
+        rows.sort_by(|a, b| highest(b).total_cmp(&highest(a)));
+        rows.truncate(count);
+        self.rows = rows;
+    }
+
     fn cell(&self, row: &str, column: &str) -> Option<&(Unit, Vec<f64>)> {
         self.cells.get(&(row.to_owned(), column.to_owned()))
     }
@@ -170,6 +179,16 @@ mod tests {
         let expected =
             "\n| Result | b | a |\n|---|---|---|\n| PUT | 1.50 (1.00 to 3.00) |  |\n| Failed |  | 2 |\n";
         assert_eq!(table.to_string(), expected);
+    }
+
+    #[test]
+    fn rows_are_ranked_by_their_highest_cell() {
+        let mut table = Samples::new("Result");
+        for (row, column, value) in [("A", "a", 2.0), ("B", "a", 3.0), ("C", "a", 1.0), ("C", "b", 4.0)] {
+            table.add(row, column, Unit::Whole, value);
+        }
+        table.keep_highest(2);
+        assert!(table.to_string().ends_with("---|\n| C | 1 | 4 |\n| B | 3 |  |\n"));
     }
 
     #[test]
