@@ -40,7 +40,7 @@ use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::health::{Finding, Fitness, Term};
-use haystack_wire::message::inspection::{Findings, RedisLoad};
+use haystack_wire::message::inspection::{Findings, KeyRate, RedisLoad};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::membership::Member;
 use haystack_wire::message::shared::{LocalConfig, SharedConfig};
@@ -360,11 +360,11 @@ impl Node {
         self.drain_worker(now);
     }
 
-    /// Records the load on this daemon's Redis port, for the status. From now on, the driver must call
-    /// [`Self::poll_inspection`] in every loop iteration.
-    pub const fn note_redis_load(&mut self, load: RedisLoad) {
+    /// Records the load on this daemon's Redis port and its transactions across partitions, for the status. From now on,
+    /// the driver must call [`Self::poll_inspection`] in every loop iteration.
+    pub fn note_redis_load(&mut self, load: RedisLoad, cross_partition: Vec<KeyRate>) {
         self.inspector.has_redis_port = true;
-        self.control.note_redis_load(load);
+        self.control.note_redis_load(load, cross_partition);
     }
 
     /// Records how many keys this daemon's Redis clients have found and missed, for the status.

@@ -25,6 +25,7 @@ extern crate self as haystack_status;
 mod backup;
 pub mod caches;
 mod changes;
+pub mod cross_partition;
 pub mod events;
 mod facts;
 mod findings;

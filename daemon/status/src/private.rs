@@ -1,6 +1,7 @@
 //! Keeps the users' text out of the status page and of bug reports, whose readers have no key.
 
 use haystack_wire::message::details::Details;
+use haystack_wire::message::inspection::KeyName;
 use haystack_wire::message::ledger::{FailedRun, HostReport, Ledger};
 
 use crate::view::View;
@@ -17,12 +18,12 @@ impl View {
     }
 }
 
-/// Removes the prefixes of caches, and the errors of backups, which may quote `backup.conf` or the program that copies them.
+/// Removes the prefixes of keys, and the errors of backups, which may quote `backup.conf` or the program that copies them.
 ///
 /// The patterns name every field that is kept, so a new field does not compile until it is listed here.
 fn omit_private(details: &mut Details) {
     let Details {
-        nodes: _,
+        nodes,
         sentinel_primary: _,
         other_keys: _,
         settings: _,
@@ -39,4 +40,7 @@ fn omit_private(details: &mut Details) {
     let prefixes =
         caches.iter_mut().flat_map(|usage| &mut usage.rules).map(|usage| &mut usage.rule.scope.prefix);
     prefixes.filter(|prefix| !prefix.is_empty()).for_each(|prefix| *prefix = OMITTED.into());
+    for rate in nodes.values_mut().flat_map(|node| &mut node.cross_partition) {
+        rate.key = KeyName::of(b"");
+    }
 }

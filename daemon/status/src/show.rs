@@ -18,7 +18,8 @@ use crate::roster::{Row, rows};
 use crate::text::{self, Column};
 use crate::view::View;
 use crate::{
-    backup, caches, changes, findings, hosts, level, memory, redis, remedies, shared, splits, storage, zones,
+    backup, caches, changes, cross_partition, findings, hosts, level, memory, redis, remedies, shared,
+    splits, storage, zones,
 };
 pub(crate) use document::node_json;
 pub use document::{
@@ -98,6 +99,7 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
         .chain(memory::warnings(view))
         .chain(storage::warnings(view))
         .chain(splits::warnings(view))
+        .chain(cross_partition::warnings(view))
         .chain(hosts::warning(view))
         .chain(changes::warning(view))
         .collect()

@@ -14,7 +14,7 @@ use super::caches::CacheUsage;
 use super::directory::NODES_LIMIT;
 use super::format::{ADDR_MIN, Addr, Amount, ByNode, Flag, Format, Many, Maybe, Plain, extensible};
 use super::health::{Concern, Finding};
-use super::inspection::RedisLoad;
+use super::inspection::{CROSS_PARTITION, KeyRate, RedisLoad};
 use super::ledger::Ledger;
 use super::maintenance::Condition;
 use super::membership::{RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG};
@@ -75,6 +75,8 @@ pub struct NodeDetails {
     pub disk_shortfall: Option<DiskShortfall>,
     /// The highest [age](super::ages) among its replicas that have no leader, if it is known.
     pub leaderless_age_ms: Option<u64>,
+    /// The rates of its Redis clients' transactions and scripts across partitions, by key prefix, highest first.
+    pub cross_partition: Vec<KeyRate>,
 }
 
 impl NodeDetails {
@@ -137,4 +139,5 @@ extensible!(NodeDetails {
     9 => evictable_bytes: Amount,
     10 => disk_shortfall: Maybe(Plain),
     11 => leaderless_age_ms: Maybe(Amount),
+    12 => cross_partition: CROSS_PARTITION,
 });

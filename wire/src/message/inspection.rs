@@ -20,6 +20,10 @@ pub const RANKING_MAX: usize = 100;
 /// A [`KeyName`] keeps this many bytes.
 const KEY_NAME_BYTES: usize = 512;
 
+/// The most prefixes with transactions across partitions that a node reports.
+const CROSS_PARTITION_MAX: usize = 8;
+
+pub(super) const CROSS_PARTITION: Many<Plain> = Many::cut(CROSS_PARTITION_MAX, 3, Plain);
 const LABEL: Text = Text(1024);
 const WORDS: Many<Blob> = Many::of(MESSAGE_LIMIT, 1, Blob(MESSAGE_LIMIT));
 const RANKING: Many<Plain> = Many::cut(RANKING_MAX, 3, Plain);

@@ -7,7 +7,7 @@ use super::admin::{REPORT_MIN, ReplicaReport};
 use super::ages::Ages;
 use super::caches::CacheUsage;
 use super::format::{Amount, Many, Maybe, Plain, extensible};
-use super::inspection::RedisLoad;
+use super::inspection::{CROSS_PARTITION, KeyRate, RedisLoad};
 use super::memory::Footprint;
 use super::splitting::{OVERSIZED_MAX, Oversized};
 use super::{HEARTBEATS_LIMIT, PeerMessage};
@@ -30,6 +30,8 @@ pub struct NodeReport {
     pub evictable_bytes: u64,
     /// How far replicas are behind.
     pub ages: Ages,
+    /// The rates of its Redis clients' transactions and scripts across partitions, by key prefix, highest first.
+    pub cross_partition: Vec<KeyRate>,
 }
 
 impl NodeReport {
@@ -90,4 +92,5 @@ extensible!(NodeReport {
     5 => caches: Maybe(Plain),
     6 => evictable_bytes: Amount,
     7 => ages: Plain,
+    8 => cross_partition: CROSS_PARTITION,
 });

@@ -23,7 +23,7 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
 use haystack_wire::message::details::Details;
 use haystack_wire::message::health::{Finding, Term};
-use haystack_wire::message::inspection::RedisLoad;
+use haystack_wire::message::inspection::{KeyRate, RedisLoad};
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::report::NodeReport;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
@@ -296,8 +296,9 @@ impl Control {
         self.settle(cx);
     }
 
-    pub(super) const fn note_redis_load(&mut self, load: RedisLoad) {
+    pub(super) fn note_redis_load(&mut self, load: RedisLoad, cross_partition: Vec<KeyRate>) {
         self.status.redis_load = Some(load);
+        self.status.cross_partition = cross_partition;
     }
 
     pub(super) const fn note_processor(&mut self, processor: Processor) {

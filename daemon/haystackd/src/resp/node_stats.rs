@@ -54,7 +54,7 @@ impl Sampler {
             self.freed.insert(group.id(), freed);
         }
         let load = self.meter.measure(now, pool);
-        node.note_redis_load(load);
+        node.note_redis_load(load, pool.cross_partition(now));
         let (hits, misses) = pool.stats().hits_and_misses();
         node.note_lookups(hits, misses);
         let commands_per_s = load.commands_per_minute.div_ceil(60);

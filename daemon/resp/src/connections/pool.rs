@@ -13,11 +13,13 @@ use std::time::Duration;
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::Limit;
 use haystack_memory::Budget;
+use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::level::Level;
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::caches::CacheRules;
+use haystack_wire::message::inspection::KeyRate;
 
 pub use self::allowances::{Allowances, Loan};
 pub use self::load::LoadMeter;
@@ -142,6 +144,11 @@ impl Pool {
     /// The times of all commands since the start.
     pub fn latencies(&self) -> Latencies {
         Latency::of(&self.commands.iter().map(|it| &it.latencies))
+    }
+
+    /// The recent rates of transactions and scripts across partitions, by key prefix, highest first.
+    pub fn cross_partition(&self, now: Instant) -> Vec<KeyRate> {
+        self.recent.write().cross_partition(now)
     }
 
     /// How many requests each limit has refused.

@@ -26,6 +26,8 @@ use self::samples::Sampler;
 use self::slow_log::abridge;
 pub(super) use self::slow_log::{SlowLog, anonymize};
 use super::session::Session;
+use crate::execution::backend::Backend;
+use crate::execution::span::Span;
 
 /// The most keys of one command that are sampled.
 const SAMPLED_KEYS_MAX: usize = 16;
@@ -49,6 +51,18 @@ fn suspects(commands: Vec<&Begun>) -> Vec<&Begun> {
         scripts.extend(commands.into_iter().rev().max_by_key(|it| size_of_words(&it.words)));
     }
     scripts
+}
+
+/// The first keys of the transaction or script that a command runs, if it runs one.
+fn atomic_keys<'a>(begun: &'a Begun, following: &'a [Begun]) -> Vec<&'a Bytes> {
+    match begun.command.kind {
+        Kind::Exec => {
+            let queued = following.iter().take_while(|it| it.is_queued);
+            queued.flat_map(Begun::keys).take(SAMPLED_KEYS_MAX).collect()
+        }
+        Kind::Eval { .. } if !begun.is_queued => begun.keys().take(SAMPLED_KEYS_MAX).collect(),
+        _ => Vec::new(),
+    }
 }
 
 /// What one gateway counts and samples.
@@ -91,6 +105,7 @@ impl Statistics {
         unix_ms: u64,
         running: &mut Running,
         session: &Session,
+        backend: &Backend,
         is_last: bool,
     ) {
         let nanos = now.as_nanos().saturating_sub(running.since.as_nanos());
@@ -98,20 +113,28 @@ impl Statistics {
             self.log_slow(unix_ms, running, session, nanos / 1000);
         }
         if !self.sampler.skips(now, running.answered().len()) {
-            self.sample(now, running, session);
+            self.sample(now, running, session, backend);
         }
         running.finish(nanos, is_last);
         running.since = now;
     }
 
     #[cold]
-    fn sample(&mut self, now: Instant, running: &Running, session: &Session) {
+    fn sample(&mut self, now: Instant, running: &Running, session: &Session, backend: &Backend) {
+        let database = session.database;
         let mut recent = self.recent.write();
-        self.sampler.choose(now, running.answered(), |Begun { command, words, .. }, weight| {
+        self.sampler.choose(now, running.answered(), |begun, following, weight| {
             recent.add_client(now, session, weight);
-            if !words.is_empty() {
-                for name in command.keys(words).take(SAMPLED_KEYS_MAX) {
-                    recent.add_key(now, &session.database.key(name), weight);
+            for name in begun.keys().take(SAMPLED_KEYS_MAX) {
+                recent.add_key(now, &database.key(name), weight);
+            }
+            // A numbered database lies in one partition.
+            if let Some(map) = backend.client.map().filter(|_| database.slot().is_none()) {
+                let names = atomic_keys(begun, following);
+                let mut span = Span::default();
+                names.iter().for_each(|name| span.add(map, name));
+                if span.switches > 0 {
+                    recent.add_cross_partition(now, &names, weight);
                 }
             }
         });

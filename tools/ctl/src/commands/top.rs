@@ -6,6 +6,8 @@ pub(super) mod show;
 
 use std::time::Duration;
 
+use haystack_status::cross_partition;
+
 use super::status::connect;
 use crate::cli::Top;
 use crate::context::Context;
@@ -23,7 +25,9 @@ pub(crate) fn top(asked: &Top, context: &Context) -> Result<Exit, Failure> {
     connection.set_timeout(context.limit.unwrap_or(TIMEOUT));
     let gathered = gather::gather(&mut connection, &view).map_err(|error| context.failure(&error, false))?;
     let rankings = rankings::rank(&gathered, asked.limit);
-    context.print(&show::text(&rankings, &gathered), &show::json(&rankings, &gathered))?;
+    let warnings = cross_partition::warnings(&view);
+    context
+        .print(&show::text(&rankings, &gathered, &warnings), &show::json(&rankings, &gathered, &warnings))?;
     Ok(if gathered.missing_nodes.is_empty() && gathered.missing_partitions.is_empty() {
         Exit::Done
     } else {

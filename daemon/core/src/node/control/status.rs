@@ -14,7 +14,7 @@ use haystack_wire::message::admin::{
 };
 use haystack_wire::message::details::{Details, NodeDetails, PORT_TAGS};
 use haystack_wire::message::directory::{NodeInfo, Standing};
-use haystack_wire::message::inspection::RedisLoad;
+use haystack_wire::message::inspection::{KeyRate, RedisLoad};
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::plan::Settings;
 use haystack_wire::message::report::NodeReport;
@@ -74,6 +74,7 @@ pub(super) struct StatusCollector {
     replies: VecDeque<StatusReply>,
     /// The load on this daemon's Redis port.
     pub(super) redis_load: Option<RedisLoad>,
+    pub(super) cross_partition: Vec<KeyRate>,
 }
 
 impl StatusCollector {
@@ -91,6 +92,7 @@ impl StatusCollector {
             caches: cx.worker.cache_usage(),
             evictable_bytes: cx.worker.evictable_bytes(),
             ages: cx.worker.ages(cx.now),
+            cross_partition: self.cross_partition.clone(),
         }
     }
 
@@ -248,6 +250,7 @@ fn details_of(
     if let Some(report) = reports.get(&node) {
         details.footprint = report.footprint;
         details.redis_load = report.redis_load;
+        details.cross_partition.clone_from(&report.cross_partition);
         details.evictable_bytes = report.evictable_bytes;
         let used = report.replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);
         details.memory = cx.worker.limiter.limit_of(node).map(|limit| MemoryUsage { used, limit });

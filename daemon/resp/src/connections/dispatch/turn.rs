@@ -168,8 +168,8 @@ impl Connection {
     pub(crate) fn finish_commands(&mut self, shared: &mut Shared) {
         if self.has_unaccounted_commands() {
             self.show_transaction(shared);
-            let Shared { stats, now, unix_ms, .. } = shared;
-            stats.account(*now, *unix_ms, &mut self.running, &self.session, self.run.is_empty());
+            let Shared { stats, now, unix_ms, backend, .. } = shared;
+            stats.account(*now, *unix_ms, &mut self.running, &self.session, backend, self.run.is_empty());
         }
     }
 }

@@ -108,6 +108,13 @@ pub(crate) struct Begun {
     pub(super) is_queued: bool,
 }
 
+impl Begun {
+    /// The names of the command's keys, unless its request is large.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        (!self.words.is_empty()).then(|| self.command.keys(&self.words)).into_iter().flatten()
+    }
+}
+
 /// The commands that a connection is running: one command, or a run of pipelined ones. An `EXEC` is followed by its queue.
 #[derive(Debug)]
 pub(crate) struct Running {

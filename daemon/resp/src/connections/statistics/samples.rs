@@ -1,8 +1,9 @@
-//! Samples the commands, to find the hottest keys and the busiest clients.
+//! Samples the commands, to find the hottest keys, the busiest clients and the transactions across partitions.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::message::inspection::{ClientRate, KeyName, KeyRate};
 use haystack_wire::rng::Rng;
@@ -16,6 +17,8 @@ const COMPLETE_SAMPLES: u64 = 8;
 /// After those, the mean distance between two samples starts here, and doubles after each so many samples.
 const STRIDE_MIN: u64 = 32;
 const SAMPLES_PER_STRIDE: u64 = 128;
+/// The longest prefix that stands for an application.
+const PREFIX_BYTES_MAX: usize = 32;
 
 /// Chooses the commands that one gateway samples.
 #[derive(Debug)]
@@ -45,8 +48,13 @@ impl Sampler {
         skips
     }
 
-    /// Calls `sample` with the chosen ones of these commands, and with the number of commands that each stands for.
-    pub(super) fn choose<T>(&mut self, now: Instant, mut commands: &[T], mut sample: impl FnMut(&T, u64)) {
+    /// Calls `sample` with each chosen one of these commands, those after it, and the number of commands that it stands for.
+    pub(super) fn choose<T>(
+        &mut self,
+        now: Instant,
+        mut commands: &[T],
+        mut sample: impl FnMut(&T, &[T], u64),
+    ) {
         if self.period_end <= now {
             self.gap = 0;
             self.stride = 1;
@@ -54,7 +62,7 @@ impl Sampler {
             self.period_end = now + PERIOD;
         }
         while let Some([command, rest @ ..]) = commands.get(self.gap..) {
-            sample(command, self.stride);
+            sample(command, rest, self.stride);
             self.samples += 1;
             if self.samples >= COMPLETE_SAMPLES {
                 self.stride = STRIDE_MIN << (self.samples / SAMPLES_PER_STRIDE);
@@ -72,11 +80,31 @@ impl Sampler {
 pub(crate) struct Recent {
     keys: Tally<KeyName>,
     clients: Tally<ClientRate>,
+    /// The transactions and scripts across partitions, by key prefix.
+    cross_partition: Tally<KeyName>,
+}
+
+/// The start of a key that probably names its application: up to the first colon, or before the first digit.
+///
+/// Any client may ask for the status, so a key without such a start, which may be a secret, has none.
+fn application_prefix(name: &[u8]) -> Option<&[u8]> {
+    let end = name.iter().take(PREFIX_BYTES_MAX).position(|byte| *byte == b':' || byte.is_ascii_digit())?;
+    Some(&name[..end + usize::from(name[end] == b':')])
+}
+
+fn key_rates(tally: &mut Tally<KeyName>, now: Instant) -> Vec<KeyRate> {
+    tally.rates(now).into_iter().map(|(key, per_minute)| KeyRate { key, per_minute }).collect()
 }
 
 impl Recent {
     pub(super) fn add_key(&mut self, now: Instant, key: &[u8], weight: u64) {
         self.keys.add(now, key, weight, || KeyName::of(key));
+    }
+
+    /// Adds a transaction or a script whose keys have these names, and lie in several partitions.
+    pub(super) fn add_cross_partition(&mut self, now: Instant, names: &[&Bytes], weight: u64) {
+        let prefix = names.iter().find_map(|name| application_prefix(name)).unwrap_or_default();
+        self.cross_partition.add(now, prefix, weight, || KeyName::of(prefix));
     }
 
     /// Connections with the same host, user and name count as one client. A pool, or a program that connects for each
@@ -98,7 +126,11 @@ impl Recent {
     }
 
     pub(crate) fn keys(&mut self, now: Instant) -> Vec<KeyRate> {
-        self.keys.rates(now).into_iter().map(|(key, per_minute)| KeyRate { key, per_minute }).collect()
+        key_rates(&mut self.keys, now)
+    }
+
+    pub(crate) fn cross_partition(&mut self, now: Instant) -> Vec<KeyRate> {
+        key_rates(&mut self.cross_partition, now)
     }
 
     pub(crate) fn clients(&mut self, now: Instant) -> Vec<ClientRate> {
@@ -115,6 +147,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_prefix_ends_before_the_part_that_differs_between_keys() {
+        let prefix = |name: &'static str| application_prefix(name.as_bytes()).map(String::from_utf8_lossy);
+        assert_eq!(prefix("bull:mail:17").unwrap(), "bull:");
+        assert_eq!(prefix("account/17:balance").unwrap(), "account/");
+        assert_eq!(prefix("secret"), None);
+        assert_eq!(prefix("a-secret-of-more-than-thirty-two-bytes:"), None);
+    }
+
+    #[test]
     fn few_samples_estimate_the_share_of_each_command() {
         let mut sampler = Sampler::default();
         let mut weights = [0_u64; 3];
@@ -122,7 +163,7 @@ mod tests {
         for at in 0..250_000 {
             let now = Instant::ZERO + Duration::from_micros(40 * at);
             if !sampler.skips(now, 4) {
-                sampler.choose(now, &[0, 1, 1, 2], |command: &usize, weight| {
+                sampler.choose(now, &[0, 1, 1, 2], |command: &usize, _, weight| {
                     weights[*command] += weight;
                     samples += 1;
                 });

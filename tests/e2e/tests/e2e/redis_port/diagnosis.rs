@@ -92,6 +92,29 @@ fn script_flush_and_notification_settings_reach_all_daemons_before_their_reply()
 
 #[test]
 #[ignore = "tests/run redis"]
+fn top_and_status_name_the_prefix_of_transactions_across_partitions() {
+    let store = Store::start(&[]);
+    let [_, mut worker, _] = connect_all(&store);
+    let increments = |prefix: &str| String::from_iter((0..16).map(|at| format!("INCR {prefix}{at}; ")));
+    let transaction = |prefix| format!("MULTI; {}EXEC", increments(prefix));
+    let warnings = |command| store.cluster.json_at("n1", &[command])["warnings"].to_string();
+    poll("a warning", || {
+        for _ in 0..50 {
+            worker.pipeline(&format!("{}SELECT 1", increments("pipelined:")));
+            worker.pipeline(&transaction("numbered:"));
+            worker.pipeline("SELECT 0");
+            worker.pipeline(&transaction("{tagged}:"));
+            worker.pipeline(&transaction("shop:"));
+        }
+        ["top", "status"].map(warnings).iter().all(|text| text.contains("`shop:`")).then_some(())
+    });
+    let shown = store.cluster.order(&["top"]);
+    assert_eq!(shown.matches("span partitions").count(), 1, "{shown}");
+    assert!(shown.contains("numbered database"), "{shown}");
+}
+
+#[test]
+#[ignore = "tests/run redis"]
 fn top_and_status_show_the_load_of_redis_and_native_clients() {
     let mut store = Store::start(&[]);
     let [_, mut worker, _] = connect_all(&store);

@@ -60,7 +60,7 @@ fn section(title: &str, columns: &[Column], rows: impl ExactSizeIterator<Item = 
     }
 }
 
-pub(super) fn text(rankings: &Rankings<'_>, gathered: &Gathered) -> String {
+pub(super) fn text(rankings: &Rankings<'_>, gathered: &Gathered, warnings: &[String]) -> String {
     let left = Column::left;
     let right = Column::right;
     let rate = |per_minute| if per_minute == 0 { "-".to_owned() } else { about_rate(per_minute) };
@@ -114,6 +114,7 @@ pub(super) fn text(rankings: &Rankings<'_>, gathered: &Gathered) -> String {
             section("Busiest clients", &columns, rows)
         }
     });
+    parts.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
     let mut gaps: Vec<String> =
         gathered.missing_nodes.iter().map(|(name, why)| format!("{name} {why}")).collect();
     if let missing @ 1.. = gathered.missing_partitions.len() {
@@ -214,13 +215,15 @@ pub(crate) struct TopJson {
     slowest_commands: Vec<SlowCommandJson>,
     /// The clients with the most requests, or null without the admin right.
     busiest_clients: Option<Vec<BusyClientJson>>,
+    /// Advice on applications whose transactions span partitions.
+    warnings: Vec<String>,
     /// The nodes that the rankings do not cover.
     missing_nodes: Vec<MissingNodeJson>,
     /// The partitions that the rankings do not cover.
     missing_partitions: Vec<u32>,
 }
 
-pub(super) fn json(rankings: &Rankings<'_>, gathered: &Gathered) -> TopJson {
+pub(super) fn json(rankings: &Rankings<'_>, gathered: &Gathered, warnings: &[String]) -> TopJson {
     let hottest = rankings.hottest.iter().map(|(key, heat)| HotKeyJson {
         key: ranked(key),
         commands_per_s: per_second(heat.commands),
@@ -259,6 +262,7 @@ pub(super) fn json(rankings: &Rankings<'_>, gathered: &Gathered) -> TopJson {
         largest_keys: Vec::from_iter(largest),
         slowest_commands: Vec::from_iter(slowest),
         busiest_clients: busiest,
+        warnings: warnings.to_vec(),
         missing_nodes: Vec::from_iter(missing),
         missing_partitions: Vec::from_iter(gathered.missing_partitions.iter().map(|group| group.0)),
     }
