@@ -235,7 +235,7 @@ struct Flight {
     purpose: Purpose,
     /// The mailbox and the payload, if the request posts messages.
     post: Option<Box<(Bytes, Bytes)>>,
-    deadline: Instant,
+    deadline: Deadline,
 }
 
 /// Uncertain writes by ID, with their resolutions, which the cluster reports only once.
@@ -550,7 +550,10 @@ impl Backend {
             .map(|(key, _, payload)| Box::new((key.clone(), payload.clone())));
         match self.client.submit(now, request, until) {
             Ok(op) => {
-                self.track(op, Flight { owner, purpose, post, deadline });
+                self.track(
+                    op,
+                    Flight { owner, purpose, post, deadline: Deadline { attempt: until, outcome: deadline } },
+                );
                 Some(op)
             }
             Err(error) => {
@@ -577,12 +580,12 @@ impl Backend {
     pub(crate) fn ask(&mut self, owner: Owner, target: AdminTarget, request: Control, deadline: Instant) {
         let purpose =
             if matches!(request, Control::Configure(_)) { Purpose::Configure } else { Purpose::Inspect };
-        let flight = Flight { owner, purpose, post: None, deadline };
+        let flight = Flight { owner, purpose, post: None, deadline: deadline.into() };
         self.send(Request::Admin(target, request), flight);
     }
 
     fn send(&mut self, request: Request, flight: Flight) {
-        match self.client.submit(self.now, request, flight.deadline) {
+        match self.client.submit(self.now, request, flight.deadline.attempt) {
             Ok(op) => self.track(op, flight),
             Err(error) => self.end(flight, Err(error)),
         }
@@ -667,7 +670,7 @@ impl Backend {
             Some(answer) => self.ended.push_back((owner, Ok(answer))),
             None => self.send(
                 Request::Resolve(uncertain.ticket.clone(), Form::Transaction),
-                Flight { owner, purpose: Purpose::Resolve(uncertain), post: None, deadline },
+                Flight { owner, purpose: Purpose::Resolve(uncertain), post: None, deadline: deadline.into() },
             ),
         }
     }
@@ -684,6 +687,8 @@ impl Backend {
                     // An executor can answer without a majority.
                     Ok(Answer::Forwarded(..)) => {}
                     _ if matches!(flight.purpose, Purpose::Configure | Purpose::Inspect) => {}
+                    // A decided transaction succeeds even if its participants time out. Its decision may then be seconds old.
+                    Ok(_) if flight.deadline.attempt <= self.now => {}
                     Ok(_) if !matches!(flight.purpose, Purpose::Peek) => {
                         self.health.handle_answer(self.now, group)
                     }
@@ -736,7 +741,7 @@ impl Backend {
         let outcome = match (purpose, outcome) {
             (Purpose::Configure, outcome) => from_admin(outcome),
             (Purpose::Write(form), Err(Error::Unknown(ticket))) => {
-                let deadline = self.deadline(deadline.into()).outcome;
+                let deadline = self.deadline(deadline.outcome.into()).outcome.into();
                 return self.send(
                     Request::Resolve(ticket.clone(), form),
                     Flight { owner, purpose: Purpose::Settle(ticket), post, deadline },
