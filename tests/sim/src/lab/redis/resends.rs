@@ -21,6 +21,8 @@ use crate::redis::libraries::{Client, LIBRARIES, Library, Outcome, until};
 use crate::redis::replies::numbers;
 use crate::scenario::{MILLIS, SECONDS};
 
+/// A command that joins no run, so that each write of a pipeline takes a commit of its own.
+const BARRIER: &str = "TIME";
 /// The delay of a link. It gives a fault time to strike while a write is in flight.
 const DELAY: Duration = Duration::from_millis(10);
 /// How often the clients are polled.
@@ -68,7 +70,7 @@ async fn run_client(mut client: Client, is_named: bool, shape: Shape, number: us
     let increments = keys.iter().map(|key| format!("INCR {key}"));
     let outcome = match shape {
         Shape::Pipeline(_) => {
-            let pairs = increments.flat_map(|line| [command(&line), command("PING")]);
+            let pairs = increments.flat_map(|line| [command(&line), command(BARRIER)]);
             let commands: Vec<Command> = pairs.take(2 * count - 1).collect();
             client.pipeline(&commands).await
         }
@@ -232,7 +234,7 @@ pub(crate) fn a_resend_to_another_thread(seed: u64, mutations: Mutations) -> Che
     await_gateways(&mut sim, "the first probes")?;
     let keys: Vec<String> = (0..40).map(|at| format!("count{at}")).collect();
     let pipeline: Vec<Command> =
-        keys.iter().flat_map(|key| [command(&format!("INCR {key}")), command("PING")]).collect();
+        keys.iter().flat_map(|key| [command(&format!("INCR {key}")), command(BARRIER)]).collect();
     // The first thread stands still in the second half of each period.
     let start = (time() + STALL).next_multiple_of(2 * STALL);
     let timeout = start + 3 * STALL + STALL / 10;
