@@ -119,7 +119,16 @@ fn check_contents(sim: &mut Cluster, lost: &Lost) -> Check {
 /// Recovers every lost group, and checks its contents and sessions.
 pub(crate) fn recover_lost(sim: &mut Cluster) -> Check {
     let lost = lost_groups(&sim.world);
-    recover_groups(sim, lost)
+    let ledgers = sim.world.disks.iter().filter_map(|disk| disk.ledger.as_ref());
+    let damaged = ledgers.filter(|it| it.is_damaged && lost.iter().any(|lost| lost.survivor == it.node));
+    let damaged = Vec::from_iter(damaged.map(|ledger| ledger.node));
+    // A running daemon finds damage to its files only when it next uses them, which may be just after the recovery. If it
+    // then gives up its identity, the recovered groups have lost their only replica, and need not answer.
+    let is_lost_again = |world: &World| damaged.iter().any(|node| world.roster.dead.contains(node));
+    match recover_groups(sim, lost) {
+        Err(violation) if violation.property == Property::Live && is_lost_again(&sim.world) => Ok(()),
+        result => result,
+    }
 }
 
 /// The same for groups whose expected contents are already determined.

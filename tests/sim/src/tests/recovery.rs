@@ -1,10 +1,11 @@
-//! Forced recovery in the middle of a split.
+//! Forced recovery in the middle of a split, and on a damaged disk.
 
 use std::time::Duration;
 
 use haystack_client::core::AdminTarget;
 use haystack_client::core::data::Request;
 use haystack_core::mutation::Mutations;
+use haystack_kit::Rot;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::plan::Order;
@@ -50,4 +51,20 @@ fn a_recovery_that_decides_a_split_keeps_both_halves() -> Check {
 #[test]
 fn a_recovery_keeps_a_half_that_the_map_lacks() -> Check {
     recover_during_split(|world, at| world.replica(at, GroupId(2)).is_some())
+}
+
+#[test]
+fn a_survivor_whose_files_have_vanished_need_not_serve() -> Check {
+    let sim = &mut lab::start(1, lab::scenario(3, 1), Mutations::none())?;
+    sim.world.stop_clients();
+    [1, 2].into_iter().for_each(|at| sim.world.kill(at));
+    sim.pass(5 * SECONDS)?;
+    let survivor = sim.world.id_at(0).unwrap();
+    sim.world.mark_damaged(0);
+    for path in sim.world.disks[0].data_files() {
+        sim.world.disks[0].files.rot(&path, Rot::Lose, 0).unwrap();
+    }
+    recover_lost(sim)?;
+    assert!(sim.world.roster.dead.contains(&survivor), "{}", sim.world);
+    Ok(())
 }
