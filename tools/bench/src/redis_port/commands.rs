@@ -146,7 +146,8 @@ fn measure(options: &Options, variant: Variant, len: usize, ratios: &mut Samples
     let mut result = Ok(());
     runner::compare(options.common.runs, table::rows().filter(is_selected).collect::<Vec<_>>(), |_, row| {
         let row = row.replace('#', &(len / 2).to_string()).replace("$$", &len.to_string());
-        // Every round trip pays for a majority's answer, which would hide the cost of the command itself.
+        // Most round trips pay for a majority's answer, which would hide the cost of the command itself. A ratio of 0 thus
+        // says only that the command is no costlier than our INCR.
         let fixed = ours.cost("INCR n", Way::Alone)?;
         for (column, way) in WAYS.into_iter().filter(|(_, way)| way.suits(&row)) {
             let title = format!("`{row}` among {len}");

@@ -1,11 +1,12 @@
 //! A call of each command, and the data that it runs on.
 
 /// The keys that the rows use, which a script declares.
-pub(super) const KEYS: &str = "h l s s2 few z zfew lex geo x y p v zeros short n new";
+pub(super) const KEYS: &str = "h l s s2 pool few z zfew lex geo x y p visitors v log zeros short n new";
 
 /// Each line is a [template](crate::client::Encoder), in which `#` is the middle element and `$$` the number of elements.
 ///
-/// A row leaves its keys at their size, so that it can be repeated. One that deletes something therefore adds it again.
+/// A row that deletes something adds it again, so that it can be repeated. The faster system repeats a row more often, so
+/// one that leaves its key changed has that key to itself.
 const ROWS: &str = "\
     SET new 1; DEL new
     SET new 1; UNLINK new
@@ -45,7 +46,7 @@ const ROWS: &str = "\
     INCRBYFLOAT n 2
     DECR n
     DECRBY n 2
-    APPEND v 1
+    APPEND log 1
     SETRANGE v # 1
     GETRANGE v 1 #
     SUBSTR v 1 #
@@ -58,7 +59,7 @@ const ROWS: &str = "\
     BITPOS v 1
     BITPOS zeros 1
     BITOP AND new v zeros; DEL new
-    PFADD p <unique>
+    PFADD visitors <unique>
     PFCOUNT p
     PFMERGE new p; DEL new
     HDEL h #; HSET h # <value>
@@ -99,7 +100,7 @@ const ROWS: &str = "\
     SMISMEMBER s 1 #
     SMEMBERS s
     SMOVE s few #; SMOVE few s #
-    SADD s2 <unique>; SPOP s2
+    SADD pool <unique>; SPOP pool
     SRANDMEMBER s 5
     SSCAN s 0
     SINTER s few
@@ -192,11 +193,13 @@ pub(super) fn rows() -> impl Iterator<Item = &'static str> {
 /// The templates that give each collection `len` elements, and each long string 100 bytes for each.
 pub(super) fn data(len: usize) -> impl Iterator<Item = String> {
     let elements = (0..len).map(move |at| {
-        let (shifted, longitude, id) = (at + len / 2, at as f64 / 100.0, at + 1);
+        let shifted = at + len / 2;
+        let longitude = at as f64 / 100.0;
+        let id = at + 1;
         format!(
             "HSET h {at} <value>; RPUSH l {at}; SADD s {at}; SADD s2 {shifted}; ZADD z {at} {at}; ZADD lex 0 {at}; \
              GEOADD geo {longitude} 0 {at}; XADD x 1-{id} f <value>; XADD y 1-{id} f <value>; PFADD p {at}; \
-             SET key:{at} <value>"
+             SET key:{at} <value>; SADD pool {at}; PFADD visitors {at}; APPEND log <value>"
         )
     });
     let rest = format!(
