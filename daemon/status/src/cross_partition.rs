@@ -1,35 +1,18 @@
 //! Names the applications whose transactions are slow because their keys lie in several partitions.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-
 use haystack_wire::message::inspection::KeyRate;
 
 use crate::text::printable;
 use crate::units::about_rate;
 use crate::view::View;
 
-/// Fewer transactions per minute hardly ever wait for each other's locks.
-const PER_MINUTE_MIN: u64 = 600;
-const WARNINGS_MAX: usize = 3;
-
-/// A warning for each of the key prefixes with the most transactions across partitions.
+/// A warning for each key prefix with frequent transactions across partitions.
 pub fn warnings(view: &View) -> Vec<String> {
-    let reports = view.nodes.iter().filter_map(|row| {
-        view.about(row.node, |it| Some(it.cross_partition.clone()).filter(|rates| !rates.is_empty()))
-    });
-    let mut sums = BTreeMap::<_, u64>::new();
-    for KeyRate { key, per_minute } in reports.flatten() {
-        let sum = sums.entry(key.start).or_default();
-        *sum = sum.saturating_add(per_minute);
-    }
-    let mut rates = Vec::from_iter(sums.into_iter().filter(|(_, rate)| *rate >= PER_MINUTE_MIN));
-    rates.sort_by_key(|(_, rate)| Reverse(*rate));
-    rates.iter().take(WARNINGS_MAX).map(|(prefix, rate)| warning(prefix, *rate)).collect()
+    view.base_details().cross_partition.iter().map(warning).collect()
 }
 
-fn warning(prefix: &[u8], per_minute: u64) -> String {
-    let keys = match printable(&String::from_utf8_lossy(prefix)) {
+fn warning(KeyRate { key, per_minute }: &KeyRate) -> String {
+    let keys = match printable(&String::from_utf8_lossy(&key.start)) {
         prefix if prefix.is_empty() => String::new(),
         prefix => format!(" on keys that begin with `{prefix}`"),
     };
@@ -37,7 +20,7 @@ fn warning(prefix: &[u8], per_minute: u64) -> String {
         "{} transactions and scripts per second{keys} in database 0 span partitions, which makes them several times \
          slower. Give that application a numbered database, as in redis://HOST/1, or give the keys that it uses together \
          the same {{hash tag}}",
-        about_rate(per_minute)
+        about_rate(*per_minute)
     )
 }
 
@@ -46,32 +29,29 @@ mod tests {
     use haystack_wire::message::inspection::KeyName;
 
     use super::*;
-    use crate::fixtures::{self, status_of, view_of};
+    use crate::fixtures::{status_of, view_of};
     use crate::tests::text_of;
 
-    /// Each of two nodes reports these rates.
-    fn view_with(rates: &[(&str, u64)]) -> View {
+    fn view_with(prefix: &str) -> View {
         let mut view = view_of([status_of(1)]);
-        for node in [1, 2] {
-            let rates = rates
-                .iter()
-                .map(|&(key, per_minute)| KeyRate { key: KeyName::of(key.as_bytes()), per_minute });
-            fixtures::about(&mut view, node).cross_partition = rates.collect();
-        }
+        let rate = KeyRate { key: KeyName::of(prefix.as_bytes()), per_minute: 6000 };
+        view.details.get_mut(&view.base.node).unwrap().cross_partition.push(rate);
         view
     }
 
     #[test]
-    fn the_rates_of_all_nodes_add_up() {
-        let view = view_with(&[("bull:", 3000), ("rare:", 200)]);
-        let [warning] = &warnings(&view)[..] else { panic!("{:?}", warnings(&view)) };
-        assert!(warning.starts_with("100 ") && warning.contains("`bull:` in database 0"), "{warning}");
-        assert!(text_of(&view).contains(warning));
+    fn status_names_the_prefix_and_the_cure() {
+        let text = text_of(&view_with("bull:"));
+        assert!(
+            text.contains("warning: 100 transactions and scripts per second on keys that begin with `bull:`"),
+            "{text}"
+        );
+        assert!(text.contains("numbered database"), "{text}");
     }
 
     #[test]
     fn a_prefix_is_escaped_and_private() {
-        let view = view_with(&[("a\x1b[2J:", 3000)]);
+        let view = view_with("a\x1b[2J:");
         assert!(!warnings(&view)[0].contains('\x1b'));
         assert!(!warnings(&view.without_private())[0].contains("[2J"));
     }

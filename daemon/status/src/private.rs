@@ -1,7 +1,6 @@
 //! Keeps the users' text out of the status page and of bug reports, whose readers have no key.
 
 use haystack_wire::message::details::Details;
-use haystack_wire::message::inspection::KeyName;
 use haystack_wire::message::ledger::{FailedRun, HostReport, Ledger};
 
 use crate::view::View;
@@ -23,7 +22,7 @@ impl View {
 /// The patterns name every field that is kept, so a new field does not compile until it is listed here.
 fn omit_private(details: &mut Details) {
     let Details {
-        nodes,
+        nodes: _,
         sentinel_primary: _,
         other_keys: _,
         settings: _,
@@ -32,6 +31,7 @@ fn omit_private(details: &mut Details) {
         caches,
         preferred_zones: _,
         awaits_site: _,
+        cross_partition: _,
     } = details;
     let Ledger { hosts, records: _, failure, has_had_copy: _ } = ledger;
     let problems = hosts.iter_mut().map(|HostReport { host: _, schedule: _, has_copy: _, problem }| problem);
@@ -40,7 +40,5 @@ fn omit_private(details: &mut Details) {
     let prefixes =
         caches.iter_mut().flat_map(|usage| &mut usage.rules).map(|usage| &mut usage.rule.scope.prefix);
     prefixes.filter(|prefix| !prefix.is_empty()).for_each(|prefix| *prefix = OMITTED.into());
-    for rate in nodes.values_mut().flat_map(|node| &mut node.cross_partition) {
-        rate.key = KeyName::of(b"");
-    }
+    details.omit_key_names();
 }

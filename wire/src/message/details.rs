@@ -14,7 +14,7 @@ use super::caches::CacheUsage;
 use super::directory::NODES_LIMIT;
 use super::format::{ADDR_MIN, Addr, Amount, ByNode, Flag, Format, Many, Maybe, Plain, extensible};
 use super::health::{Concern, Finding};
-use super::inspection::{CROSS_PARTITION, KeyRate, RedisLoad};
+use super::inspection::{CROSS_PARTITION, KeyName, KeyRate, RedisLoad};
 use super::ledger::Ledger;
 use super::maintenance::Condition;
 use super::membership::{RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG};
@@ -48,6 +48,15 @@ pub struct Details {
     pub preferred_zones: Vec<String>,
     /// Whether the daemon serves nothing until it hears from the other site.
     pub awaits_site: bool,
+    /// The key prefixes with frequent Redis transactions and scripts across partitions, highest rate first.
+    pub cross_partition: Vec<KeyRate>,
+}
+
+impl Details {
+    /// Removes the text that was taken from stored keys.
+    pub fn omit_key_names(&mut self) {
+        self.cross_partition.iter_mut().for_each(|rate| rate.key = KeyName::of(b""));
+    }
 }
 
 /// What a daemon knows about one node.
@@ -75,8 +84,6 @@ pub struct NodeDetails {
     pub disk_shortfall: Option<DiskShortfall>,
     /// The highest [age](super::ages) among its replicas that have no leader, if it is known.
     pub leaderless_age_ms: Option<u64>,
-    /// The rates of its Redis clients' transactions and scripts across partitions, by key prefix, highest first.
-    pub cross_partition: Vec<KeyRate>,
 }
 
 impl NodeDetails {
@@ -126,6 +133,7 @@ extensible!(Details {
     7 => caches: Maybe(Plain),
     8 => preferred_zones: ZONES,
     9 => awaits_site: Flag,
+    10 => cross_partition: CROSS_PARTITION,
 });
 extensible!(NodeDetails {
     1 => condition: Maybe(Plain),
@@ -139,5 +147,4 @@ extensible!(NodeDetails {
     9 => evictable_bytes: Amount,
     10 => disk_shortfall: Maybe(Plain),
     11 => leaderless_age_ms: Maybe(Amount),
-    12 => cross_partition: CROSS_PARTITION,
 });

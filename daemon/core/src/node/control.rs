@@ -7,6 +7,7 @@ mod actions;
 mod admin;
 mod cluster;
 mod coordinator;
+mod cross_partition;
 mod leave;
 mod load_reporter;
 mod quorum_guard;

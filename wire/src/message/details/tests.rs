@@ -26,7 +26,6 @@ fn details(count: usize) -> Details {
         evictable_bytes: 0,
         disk_shortfall: None,
         leaderless_age_ms: None,
-        cross_partition: Vec::new(),
     };
     let nodes = (1..=count).map(|number| (node(number), about(number))).collect();
     Details { nodes, sentinel_primary: Some(node(1)), ..Details::default() }

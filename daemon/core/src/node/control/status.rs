@@ -8,6 +8,7 @@ use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::history::{CLOCK_COUNTER, MAJORITY_CLOCK_COUNTER};
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
+use haystack_wire::keys::Role;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{
     AdminReply, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
@@ -22,9 +23,9 @@ use haystack_wire::message::shared::{Extension, Summary};
 use haystack_wire::message::{PeerMessage, ServerMessage};
 use haystack_wire::sorted::SortedMap;
 
-use super::Context;
 use super::cluster::{Cluster, Liveness, node_info};
 use super::coordinator::CoordinatorRole;
+use super::{Context, cross_partition};
 use crate::group::Group;
 use crate::node::transport::Transport;
 use crate::node::worker::{Worker, apply_ages};
@@ -48,9 +49,14 @@ pub(in crate::node) struct StatusReply {
 
 impl StatusReply {
     pub(in crate::node) fn send(self, transport: &mut Transport) {
-        let details = ServerMessage::Details(Box::new(self.details));
         for (link, id) in self.requests {
-            transport.reply_to_client(link, &details);
+            let mut details = Box::new(self.details.clone());
+            // Any client may ask for the status, but only a reader may see the names of keys.
+            let role = transport.endpoint().remote(link).map(|remote| remote.role);
+            if !matches!(role, Some(Role::Client(rights)) if rights.read) {
+                details.omit_key_names();
+            }
+            transport.reply_to_client(link, &ServerMessage::Details(details));
             let reply = AdminReply::Status(Box::new(self.status.clone()));
             transport.reply_to_client(link, &ServerMessage::Admin { id, reply });
         }
@@ -214,6 +220,7 @@ impl StatusCollector {
             caches,
             preferred_zones,
             awaits_site: cluster.awaits_site(),
+            cross_partition: cross_partition::frequent(reports.values().flat_map(|it| &it.cross_partition)),
         };
         apply_ages(reports, &mut details);
         for node in cluster.misaddressed(cx.now) {
@@ -250,7 +257,6 @@ fn details_of(
     if let Some(report) = reports.get(&node) {
         details.footprint = report.footprint;
         details.redis_load = report.redis_load;
-        details.cross_partition.clone_from(&report.cross_partition);
         details.evictable_bytes = report.evictable_bytes;
         let used = report.replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);
         details.memory = cx.worker.limiter.limit_of(node).map(|limit| MemoryUsage { used, limit });

@@ -85,8 +85,6 @@ pub(crate) struct Recent {
 }
 
 /// The start of a key that probably names its application: up to the first colon, or before the first digit.
-///
-/// Any client may ask for the status, so a key without such a start, which may be a secret, has none.
 fn application_prefix(name: &[u8]) -> Option<&[u8]> {
     let end = name.iter().take(PREFIX_BYTES_MAX).position(|byte| *byte == b':' || byte.is_ascii_digit())?;
     Some(&name[..end + usize::from(name[end] == b':')])
@@ -151,8 +149,8 @@ mod tests {
         let prefix = |name: &'static str| application_prefix(name.as_bytes()).map(String::from_utf8_lossy);
         assert_eq!(prefix("bull:mail:17").unwrap(), "bull:");
         assert_eq!(prefix("account/17:balance").unwrap(), "account/");
-        assert_eq!(prefix("secret"), None);
-        assert_eq!(prefix("a-secret-of-more-than-thirty-two-bytes:"), None);
+        assert_eq!(prefix("queues"), None);
+        assert_eq!(prefix("a-start-of-more-than-thirty-two-bytes:"), None);
     }
 
     #[test]

@@ -5,8 +5,8 @@ use haystack_e2e::{Cluster, binary, json, poll, text};
 use haystack_wire::keys::Rights;
 use serde_json::{Value, json};
 
-use super::Store;
-use super::raw::Raw;
+use super::raw::{self, Raw};
+use super::{Store, reserve_address};
 
 /// Takes several milliseconds on any processor.
 const SLOW_SCRIPT: &str = "for n = 1, 3e6 do end return redis.call('incr', KEYS[1])";
@@ -93,12 +93,18 @@ fn script_flush_and_notification_settings_reach_all_daemons_before_their_reply()
 #[test]
 #[ignore = "tests/run redis"]
 fn top_and_status_name_the_prefix_of_transactions_across_partitions() {
-    let store = Store::start(&[]);
-    let [_, mut worker, _] = connect_all(&store);
+    let address = reserve_address();
+    let cluster = Cluster::bootstrap_keyed(
+        binary("haystackd"),
+        1,
+        &["--partitions", "4", "--resp", &address.to_string()],
+    );
+    let mut worker = raw::open(address);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, cluster.client_key(Rights { read: false, ..Rights::ALL })).unwrap();
     let increments = |prefix: &str| String::from_iter((0..16).map(|at| format!("INCR {prefix}{at}; ")));
     let transaction = |prefix| format!("MULTI; {}EXEC", increments(prefix));
-    let warnings = |command| store.cluster.json_at("n1", &[command])["warnings"].to_string();
-    poll("a warning", || {
+    poll("the warnings", || {
         for _ in 0..50 {
             worker.pipeline(&format!("{}SELECT 1", increments("pipelined:")));
             worker.pipeline(&transaction("numbered:"));
@@ -106,11 +112,15 @@ fn top_and_status_name_the_prefix_of_transactions_across_partitions() {
             worker.pipeline(&transaction("{tagged}:"));
             worker.pipeline(&transaction("shop:"));
         }
-        ["top", "status"].map(warnings).iter().all(|text| text.contains("`shop:`")).then_some(())
+        let unreading = cluster.ctl_command(&["status"]).arg("--key-file").arg(file.path()).output().unwrap();
+        let [top, status, unreading] =
+            [cluster.ctl(&["top"]), cluster.ctl(&["status"]), unreading].map(|output| text(&output.stdout));
+        let has_one_warning = |shown: &&String| shown.matches("span partitions").count() == 1;
+        [&top, &status, &unreading].iter().all(has_one_warning).then(|| {
+            assert!(top.contains("`shop:`") && status.contains("`shop:`"), "{top}\n{status}");
+            assert!(!unreading.contains("shop"), "{unreading}");
+        })
     });
-    let shown = store.cluster.order(&["top"]);
-    assert_eq!(shown.matches("span partitions").count(), 1, "{shown}");
-    assert!(shown.contains("numbered database"), "{shown}");
 }
 
 #[test]

@@ -47,7 +47,6 @@ fn details_and_actions_match_golden_bytes() {
         evictable_bytes: 0,
         disk_shortfall: None,
         leaderless_age_ms: None,
-        cross_partition: Vec::new(),
     };
     let place = "p".to_owned();
     let verdict =
