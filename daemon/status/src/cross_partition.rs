@@ -18,8 +18,8 @@ fn warning(KeyRate { key, per_minute }: &KeyRate) -> String {
     };
     format!(
         "{} transactions and scripts per second{keys} in database 0 span partitions, which makes them several times \
-         slower. Give that application a numbered database, as in redis://HOST/1, or give the keys that it uses together \
-         the same {{hash tag}}",
+         slower. Give that application a database other than 0, as in redis://HOST/1, or give the keys that it uses \
+         together the same {{hash tag}}. Its present keys do not move, so let its queues drain first",
         about_rate(*per_minute)
     )
 }
@@ -46,7 +46,7 @@ mod tests {
             text.contains("warning: 100 transactions and scripts per second on keys that begin with `bull:`"),
             "{text}"
         );
-        assert!(text.contains("numbered database"), "{text}");
+        assert!(text.contains("a database other than 0"), "{text}");
     }
 
     #[test]
