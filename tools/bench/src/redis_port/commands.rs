@@ -62,8 +62,10 @@ impl Way {
             |names: &[&str]| row.split("; ").any(|command| names.iter().any(|it| command.starts_with(it)));
         match self {
             Self::Alone | Self::Pipelined => true,
-            Self::Multi => !has_any(&["WATCH"]),
-            Self::Script => !has_any(&["EVAL", "INFO", "PUBSUB", "SCRIPT", "SELECT", "WAIT", "WATCH"]),
+            Self::Multi => !has_any(&["RANDOMKEY", "WATCH"]),
+            Self::Script => {
+                !has_any(&["EVAL", "INFO", "PUBSUB", "RANDOMKEY", "SCRIPT", "SELECT", "WAIT", "WATCH"])
+            }
         }
     }
 }
