@@ -4,7 +4,10 @@
 .ci/debian-packages openssl php-cli php-redis prometheus-redis-exporter python3-venv redis-tools ruby ruby-redis ruby-sidekiq
 .ci/debian-packages iproute2 nftables php-illuminate-{events,queue,redis} util-linux
 .ci/debian-packages php-symfony-{dependency-injection,event-dispatcher,redis-messenger}
-command -v npm >/dev/null || .ci/debian-packages nodejs npm
+if ! command -v npm >/dev/null; then
+  . tests/scripts/conda.sh
+  conda_tools node nodejs=26
+fi
 export HAYSTACK_TARGET
 HAYSTACK_TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 installed=$HAYSTACK_TARGET/clients
@@ -16,7 +19,7 @@ if ! cat "${pins[@]}" | cmp -s - "$installed/pins"; then
   /usr/bin/python3 -m venv --clear "$installed/venv"
   "$installed/venv/bin/pip" install --quiet --disable-pip-version-check --requirement tests/clients/requirements.txt
   cp tests/clients/package{,-lock}.json "$installed"
-  npm ci --prefix "$installed" --ignore-scripts --no-audit --no-fund --loglevel error
+  npm ci --prefix "$installed" --engine-strict --ignore-scripts --no-audit --no-fund --loglevel error
   cat "${pins[@]}" > "$installed/pins"
 fi
 exec {lock}<&-
