@@ -490,7 +490,7 @@ impl Broadcast {
     }
 
     fn send(&mut self, to: NodeId, message: BroadcastMessage) {
-        self.outputs.push_back(Output::Send { to: Recipients::from_slice(&[to]), message });
+        self.outputs.push_back(Output::Send { to: Recipients::from(&[to]), message });
     }
 
     /// Queues at most one Nack to `to` for the next flush.

@@ -49,7 +49,7 @@ mod tests {
             let words: Vec<_> = line.split(' ').map(Bytes::from).collect();
             let Kind::Data(definition) = Command::of(&words).unwrap().kind else { panic!("{line}") };
             let op = Op::parse(definition, &words, context).unwrap();
-            let bytes = postcard::to_allocvec(&op).unwrap();
+            let bytes = postcard::to_vec(&op).unwrap();
             assert_eq!(format!("{:?}", postcard::from_bytes::<Op>(&bytes).unwrap()), format!("{op:?}"));
             for (at, byte) in (0..bytes.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
                 let damaged = [&bytes[..at], &[byte], &bytes[at + 1..]].concat();

@@ -2,6 +2,7 @@
 //!
 //! A long message is measured first, so that its frame takes no spare capacity in the daemon, and no memory in the worker.
 
+use std::convert::Infallible;
 use std::io::{self, BufWriter, Write};
 
 use haystack_commands::protocol::LimitError;
@@ -34,9 +35,11 @@ struct Draft {
 
 impl Flavor for Draft {
     type Output = Self;
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         if self.start.len() + bytes.len() <= SHORT_BYTES_MAX {
             self.start.extend_from_slice(bytes);
         } else {
@@ -46,11 +49,11 @@ impl Flavor for Draft {
     }
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.try_extend(&[byte])
     }
 
-    fn finalize(self) -> postcard::Result<Self> {
+    fn finalize(self) -> Result<Self, Infallible> {
         Ok(self)
     }
 }
@@ -59,17 +62,19 @@ struct Stream<'a>(&'a mut dyn Write);
 
 impl Flavor for Stream<'_> {
     type Output = ();
+    type PushError = io::Error;
+    type FinalizeError = io::Error;
 
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.write_all(bytes).map_err(|_| postcard::Error::SerializeBufferFull)
+    fn try_extend(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(bytes)
     }
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> io::Result<()> {
         self.try_extend(&[byte])
     }
 
-    fn finalize(self) -> postcard::Result<()> {
-        self.0.flush().map_err(|_| postcard::Error::SerializeBufferFull)
+    fn finalize(self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 
@@ -133,10 +138,7 @@ pub fn frame_len(start: &[u8]) -> Option<usize> {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> io::Result<T> {
-    match postcard::take_from_bytes(body) {
-        Ok((message, [])) => Ok(message),
-        _ => Err(io::ErrorKind::InvalidData.into()),
-    }
+    postcard::from_bytes_exact(body).map_err(|_| io::ErrorKind::InvalidData.into())
 }
 
 /// Decodes a whole frame of a worker's output.

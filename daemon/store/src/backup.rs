@@ -272,7 +272,7 @@ impl Backup {
         let mut locks = rows(&self.locks, trees.table(Table::Locks), after).peekable();
         // Merge the keys of records and locks, because a locked key may have no record yet.
         while let Some(key) = records.peek().into_iter().chain(locks.peek()).map(|row| &row.key[..]).min() {
-            let key = &Key::from_slice(key)[..];
+            let key = &Key::from(key)[..];
             let frozen = |row: Record<'a>| Some(row.stored).filter(|row| self.includes(row));
             let record = records.next_if(|row| *row.key == *key).and_then(frozen);
             let record = record.filter(|record| !self.tombstones.hide(key, record.version));

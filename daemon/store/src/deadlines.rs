@@ -46,8 +46,8 @@ impl Rows {
 }
 
 fn schedule_key(deadline: u64, key: &[u8]) -> Key {
-    let mut row_key = Key::from_slice(&deadline.to_be_bytes());
-    row_key.extend_from_slice(key);
+    let mut row_key = Key::from(&deadline.to_be_bytes());
+    row_key.extend_from_slice_copy(key);
     row_key
 }
 

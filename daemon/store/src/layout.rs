@@ -31,8 +31,8 @@ impl CollectionId {
         let number = 2 * self.number + index as u64;
         prefix[..2].copy_from_slice(&self.slot.0.to_be_bytes());
         put_varint(&mut &mut prefix[2..], number);
-        let mut key = RowKey::from_slice(&prefix[..2 + varint_len(number)]);
-        key.extend_from_slice(subkey);
+        let mut key = RowKey::from(&prefix[..2 + varint_len(number)]);
+        key.extend_from_slice_copy(subkey);
         key
     }
 

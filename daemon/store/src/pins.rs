@@ -270,7 +270,7 @@ impl<'a> PinnedRows<'a> {
                 current.next_if(|row| *row.key == **key);
                 next += 1;
                 if let Some(stored) = self.old_row(next - 1) {
-                    return Some(Record { key: Key::from_slice(key), stored });
+                    return Some(Record { key: Key::from(*key), stored });
                 }
             }
             current.next()

@@ -34,7 +34,7 @@ pub(super) struct Session {
     /// The session's contribution to the running digest; empty while it awaits rehashing.
     pub(super) counted: Digest,
     /// The cached replies, ordered by `seq`. A client that waits for each reply has only one, which is stored inline.
-    pub(super) replies: SmallVec<[CachedReply; 1]>,
+    pub(super) replies: SmallVec<CachedReply, 1>,
 }
 
 /// Where a sequence number is in a session's window.
@@ -56,7 +56,7 @@ pub(super) const fn window(ack_below: u64, seq: u64) -> Window {
 
 impl Session {
     pub(super) const fn new(touched: LogIndex) -> Self {
-        Self { ack_below: 1, touched, pinned: 0, counted: Digest::NOTHING, replies: SmallVec::new_const() }
+        Self { ack_below: 1, touched, pinned: 0, counted: Digest::NOTHING, replies: SmallVec::new() }
     }
 
     pub(super) fn digest(&self, id: SessionId) -> Digest {
@@ -263,7 +263,7 @@ impl Sessions {
             // Both halves keep the session, since its client may retry in either. A reply goes to the half that owns
             // its slot, where that retry will arrive.
             let mut copy = Session { pinned: 0, replies: SmallVec::new(), ..*session };
-            let outgoing = session.replies.drain_filter(|reply| reply.slot >= slot);
+            let outgoing = session.replies.extract_if(.., |reply| reply.slot >= slot);
             for reply in outgoing {
                 copy.pinned += reply.answer.pinned();
                 copy.replies.push(reply);

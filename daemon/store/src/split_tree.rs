@@ -254,7 +254,7 @@ impl SplitTree {
                 break Some(last[..].into());
             }
             cost += 1;
-            last = Key::from_slice(key);
+            last = Key::from(key);
             if outgoing.goes(key) {
                 cost += (key.len() + stored.value.len()) / COST;
                 outgoing.tree.put(column, key, stored.version, stored.contents());
@@ -278,7 +278,7 @@ impl SplitTree {
         {
             self.tree.put(column, key, stored.version, stored.contents());
             outgoing.digest.remove_record(KeyHash::new(key), stored.fingerprint(), stored.version);
-            moved.push((Key::from_slice(key), column));
+            moved.push((Key::from(key), column));
             cost += 1 + (key.len() + stored.value.len()) / COST;
         }
         drop(records);

@@ -319,7 +319,7 @@ impl Tree {
         };
         let first = |tree: &Self| {
             let mut records = Iter::new(tree, None, Name::first(from), false);
-            records.step().map(|(key, column, _)| (Key::from_slice(key), column))
+            records.step().map(|(key, column, _)| (Key::from(key), column))
         };
         while let Some((key, column)) = first(self) {
             let name = Name { key: &key, column };

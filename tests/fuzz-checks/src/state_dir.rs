@@ -184,7 +184,7 @@ pub(crate) fn repair(path: &str, mut bytes: &mut [u8]) {
             *sum = xxh3_64(body).to_be_bytes();
         }
     } else if let Some(file) = path.strip_prefix("data/wal-").and_then(|number| number.parse::<u64>().ok()) {
-        for (sector, offset) in bytes.chunks_exact_mut(SECTOR).zip((0_u64..).step_by(SECTOR)) {
+        for (sector, offset) in bytes.as_chunks_mut::<SECTOR>().0.iter_mut().zip((0_u64..).step_by(SECTOR)) {
             let covered = [&file.to_be_bytes(), &offset.to_be_bytes(), &sector[CRC..]].concat();
             sector[..CRC].copy_from_slice(&crc32fast::hash(&covered).to_be_bytes());
         }

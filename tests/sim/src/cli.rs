@@ -321,8 +321,7 @@ fn many(cli: &Cli, options: &Options, began: Instant) -> ExitCode {
     println!("seeds {} to {}", cli.from, cli.from + count.saturating_sub(1));
     let total = Mutex::<Soak>::default();
     soak((cli.from, cli.from + count), cli.jobs, options, &total, |report| {
-        print_violation(cli, options, report);
-        if report.violation.is_some() && !cli.keep_going {
+        if print_violation(cli, options, report) == ExitCode::FAILURE && !cli.keep_going {
             return ControlFlow::Break(());
         }
         ControlFlow::Continue(())

@@ -54,7 +54,7 @@ pub(crate) fn send(pid: u32, signal: Signal) {
 fn pause_forever(mut rng: Rng) {
     // The tick at which each pause ends. Unlike an ID, a pidfd never comes to name another process.
     let mut paused: BTreeMap<u32, (u64, OwnedFd)> = BTreeMap::new();
-    for tick in 0.. {
+    for tick in 0..u64::MAX {
         thread::sleep(TICK);
         let daemons = descendants(std::process::id()).into_iter().filter(|pid| is_daemon(*pid));
         for pid in daemons.filter(|_| rng.below(RUN_TICKS) == 0) {

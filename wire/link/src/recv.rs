@@ -273,7 +273,7 @@ mod tests {
         assert!(received.wants_datagram(now), "a gap");
         assert_eq!(received.ranges().collect::<Vec<_>>(), [3..=3, 0..=1]);
         received.on_known(3);
-        assert_eq!(received.ranges().collect::<Vec<_>>(), [3..=3]);
+        assert!(received.ranges().eq(core::iter::once(3..=3)));
         received.on_reported();
         let mut short = 0;
         while !received.wants_datagram(now) {

@@ -137,7 +137,7 @@ pub enum ProposeError {
 }
 
 /// The receivers of a message. The two followers of a typical group need no allocation.
-pub type Recipients = SmallVec<[NodeId; 2]>;
+pub type Recipients = SmallVec<NodeId, 2>;
 
 /// Actions that the caller must perform in order.
 #[derive(Clone, Debug, PartialEq, Eq)]

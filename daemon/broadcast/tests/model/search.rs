@@ -98,7 +98,7 @@ struct Search<'a> {
     moves: Moves,
     states: Vec<State>,
     /// The states that are not subsumed, by their replica states.
-    by_locals: FxHashMap<[LocalId; NODES_MAX], SmallVec<[StateId; 4]>>,
+    by_locals: FxHashMap<[LocalId; NODES_MAX], SmallVec<StateId, 4>>,
     /// The states to visit, by their number of steps.
     queue: Vec<Vec<StateId>>,
     visited: usize,

@@ -45,7 +45,7 @@ impl Cells {
     }
 
     fn sorted_position(&self, key: &[u8]) -> Option<usize> {
-        let sorted = Some(&self.cells[..self.sorted]).filter(|_| !self.is_beyond_sorted(key))?;
+        let sorted = (!self.is_beyond_sorted(key)).then(|| &self.cells[..self.sorted])?;
         sorted.binary_search_by(|(other, _)| other[..].cmp(key)).ok()
     }
 

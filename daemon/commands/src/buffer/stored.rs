@@ -196,7 +196,7 @@ impl Stored {
 
     /// The element of a list that has `skip` others between itself and an end, if it was read.
     pub fn list_element(&self, end: End, skip: u64) -> Option<&Bytes> {
-        let order = Some(self.index(Index::Order)).filter(|_| self.kind == Type::List)?;
+        let order = (self.kind == Type::List).then(|| self.index(Index::Order))?;
         let rank = if end == End::Front { skip } else { order.len.checked_sub(skip + 1)? };
         order.known(&(rank..rank + 1)).first().map(|(_, row)| &row.value)
     }

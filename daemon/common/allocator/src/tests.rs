@@ -71,7 +71,8 @@ fn trimming_returns_the_ends_of_reused_pages_and_spares_all_blocks() {
         assert!(*block == vec![2; block.len()]);
     }
     trim(0..usize::MAX);
-    for (block, page) in blocks.chunks_exact(4).flat_map(|four| [(&four[0], 128 << 10), (&four[1], 1 << 20)])
+    for (block, page) in
+        blocks.as_chunks().0.iter().flat_map(|[first, second, _, _]| [(first, 128 << 10), (second, 1 << 20)])
     {
         let Range { start, end } = addresses(block);
         assert!(!is_resident(end..start + page));

@@ -133,8 +133,8 @@ pub(super) fn read_segment(
     let found = disk.size(path).inspect_err(|_| bytes.clear()).map_err(Error::reading(path))?;
     resize_zeroed(bytes, found.min(size) as usize);
     if let Err(error) = disk.read(path, 0, bytes) {
-        let pages = bytes.chunks_exact_mut(PAGE as usize).zip((0..).step_by(PAGE as usize));
-        let readable = pages.map_while(|(page, offset)| disk.read(path, offset, page).ok()).count();
+        let pages = bytes.as_chunks_mut::<{ PAGE as usize }>().0.iter_mut().zip((0..).step_by(PAGE as usize));
+        let readable = pages.map_while(|(page, offset)| disk.read(path, offset, &mut page[..]).ok()).count();
         bytes.truncate(readable * PAGE as usize);
         return Err(Error::reading(path)(error));
     }
@@ -211,7 +211,7 @@ impl Segment<'_> {
 
     fn sectors(&self, from: u64) -> impl Iterator<Item = Option<(Header, &[u8])>> {
         let rest = self.bytes.get(from as usize..).unwrap_or_default();
-        let sectors = rest.chunks_exact(SECTOR).zip((from..).step_by(SECTOR));
+        let sectors = rest.as_chunks::<SECTOR>().0.iter().zip((from..).step_by(SECTOR));
         sectors.map(|(bytes, offset)| sector::decode(bytes, self.extent.file, offset))
     }
 }

@@ -84,9 +84,9 @@ impl Loss {
         let bits = by % 64;
         let old = self.bits;
         let word = |at: usize| at.checked_sub(words).map_or(0, |from| old[from]);
-        for at in 0..WORDS {
+        for (at, new) in self.bits.iter_mut().enumerate() {
             let carried = if bits > 0 && at > 0 { word(at - 1) >> (64 - bits) } else { 0 };
-            self.bits[at] = word(at) << bits | carried;
+            *new = word(at) << bits | carried;
         }
         self.bits[0] |= 1;
         self.len = (self.len + lost + 1).min(WINDOW);

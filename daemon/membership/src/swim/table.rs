@@ -152,7 +152,7 @@ impl Table {
     pub(super) fn twin(&self, member: &Member) -> Option<NodeId> {
         let mut bearers = self.names.range((member.name.clone(), NodeId::default())..).take(2);
         let other = bearers.find(|(_, node)| *node != member.node)?;
-        Some(other.1).filter(|_| other.0 == member.name)
+        (other.0 == member.name).then_some(other.1)
     }
 
     pub(super) fn hashes(&self) -> &[u64; BUCKETS] {

@@ -94,7 +94,8 @@ pub(super) fn pack(now: Instant, unit: &Unit, terms: &Terms, with_sources: bool)
     };
     let mut bytes = Vec::with_capacity(256);
     bytes.extend_from_slice(RELEASE.as_bytes());
-    postcard::to_extend(&sent, bytes).ok().filter(|bytes| bytes.len() <= FORWARDED_BYTES_MAX).map(Bytes::from)
+    let bytes = postcard::serialize_with_flavor(&sent, bytes).ok()?;
+    (bytes.len() <= FORWARDED_BYTES_MAX).then(|| bytes.into())
 }
 
 pub(super) fn unpack(

@@ -77,7 +77,7 @@ impl Report {
     pub(super) fn encode(&self) -> Bytes {
         match self {
             Self::Declined(Decline::Incompatible) => Bytes::new(),
-            _ => postcard::to_allocvec(self).expect("a vector has room for any report").into(),
+            _ => postcard::to_vec(self).expect("a vector has room for any report").into(),
         }
     }
 

@@ -60,16 +60,14 @@ impl Shard {
         let mut oldest = read;
         let mut place = None;
         // Buckets fill from the front, so this order finds a free slot of the emptier one first.
-        for way in 0..WAYS {
-            for bucket in buckets {
-                let Some(other) = self.0[bucket][way].read(now) else {
-                    self.0[bucket][way] = new;
-                    return None;
-                };
-                if other.age > oldest.age {
-                    oldest = other;
-                    place = Some((bucket, way));
-                }
+        for (bucket, way) in (0..WAYS).flat_map(|way| buckets.map(|bucket| (bucket, way))) {
+            let Some(other) = self.0[bucket][way].read(now) else {
+                self.0[bucket][way] = new;
+                return None;
+            };
+            if other.age > oldest.age {
+                oldest = other;
+                place = Some((bucket, way));
             }
         }
         if let Some((bucket, way)) = place {

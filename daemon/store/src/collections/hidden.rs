@@ -83,7 +83,7 @@ impl Hidden {
     /// The key that a row of `pending` has among the rows of the owner, if the entry is the owner's.
     fn owned_key(&self, key: &[u8]) -> Option<RowKey> {
         let mut owned = self.owner.clone()?;
-        owned.extend_from_slice(key.strip_prefix(&self.pending.as_ref()?.keys.start[..])?);
+        owned.extend_from_slice_copy(key.strip_prefix(&self.pending.as_ref()?.keys.start[..])?);
         Some(owned)
     }
 

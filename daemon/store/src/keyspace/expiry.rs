@@ -107,7 +107,7 @@ impl Keyspace {
             .table(Table::Schedule)
             .iter(None)
             .take_while(move |row| leading_number(&row.key) <= time);
-        let keys = due.take(UNCOUNTED_MAX).map(|row| Key::from_slice(Table::Schedule.user_key(&row.key)));
+        let keys = due.take(UNCOUNTED_MAX).map(|row| Key::from(Table::Schedule.user_key(&row.key)));
         keys.filter(|key| !self.rows.is_flushed(key))
     }
 

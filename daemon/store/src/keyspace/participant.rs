@@ -122,7 +122,7 @@ impl Keyspace {
             return Outcome::Refused(Refusal::Forbidden);
         }
         self.prefetch_keys(updates.iter().map(|update| &update.key));
-        let mut changes = SmallVec::<[_; 8]>::new();
+        let mut changes = SmallVec::<_, 8>::new();
         for Update { key, lock, change } in updates {
             let Some(held) = self.locker.unlock(&mut self.rows, id, key) else { continue };
             let deadline = self.deadlines().get(key);

@@ -30,7 +30,7 @@ pub(crate) struct Heap {
     /// The position in `slabs` for each size class.
     by_class: Vec<Option<u8>>,
     /// The slabs that have too many holes.
-    sparse: SmallVec<[u8; 16]>,
+    sparse: SmallVec<u8, 16>,
     memory: u64,
     /// The number of blocks that begin with a deadline or a head, which is thus apart from its key's record.
     detached: u64,
@@ -57,7 +57,7 @@ impl Heap {
             shape,
             slabs: Vec::new(),
             by_class: Vec::new(),
-            sparse: SmallVec::new_const(),
+            sparse: SmallVec::new(),
             memory: 0,
             detached: 0,
         }

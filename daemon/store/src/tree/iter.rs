@@ -12,7 +12,7 @@ use super::{Column, Heap, Key, Name, Node, Record, Stored, Tree};
 const AHEAD: usize = 3;
 
 /// Inner nodes on the way down, each with the child to go to next.
-type Path<'a> = SmallVec<[(&'a Inner, usize); 5]>;
+type Path<'a> = SmallVec<(&'a Inner, usize), 5>;
 
 /// The records from some place on, in order.
 #[derive(Debug)]
@@ -143,6 +143,6 @@ impl<'a> Iterator for Iter<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Record<'a>> {
-        self.step().map(|(key, _, stored)| Record { key: Key::from_slice(key), stored })
+        self.step().map(|(key, _, stored)| Record { key: Key::from(key), stored })
     }
 }

@@ -48,14 +48,14 @@ impl Tree {
 impl Lookup<'_> {
     /// Loads the records of these lookups into the CPU cache. The lookups may be for different stores.
     pub fn prefetch_all(mut lookups: impl Iterator<Item = Self>) {
-        let mut running = SmallVec::<[Self; INTERLEAVED]>::new();
+        let mut running = SmallVec::<Self, INTERLEAVED>::new();
         loop {
             running.extend(lookups.by_ref().take(INTERLEAVED));
             if running.is_empty() {
                 return;
             }
             while !running.is_empty() {
-                running.retain(Self::step);
+                running.retain_mut(Self::step);
             }
         }
     }

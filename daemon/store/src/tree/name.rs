@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 /// A key that was reassembled from the parts that a block stores.
-pub(crate) type Key = SmallVec<[u8; 48]>;
+pub(crate) type Key = SmallVec<u8, 48>;
 
 /// A tree holds up to one record for each key and column. The records of a key are adjacent, so they share its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

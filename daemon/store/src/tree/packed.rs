@@ -145,7 +145,7 @@ impl<'a> Packed<'a> {
     pub(super) fn cursor(self, position: Position, key: &[u8]) -> Cursor<'a> {
         Cursor {
             rest: Self { bytes: &self.bytes[position.at()..], ..self },
-            key: Key::from_slice(&key[..position.shared()]),
+            key: Key::from(&key[..position.shared()]),
             shared: 0,
             version: self.version_before(position),
         }
@@ -281,7 +281,7 @@ impl<'a> Cursor<'a> {
         self.rest.bytes = rest;
         self.shared = header.shared;
         self.key.truncate(header.shared);
-        self.key.extend_from_slice(&bytes[header.suffix()]);
+        self.key.extend_from_slice_copy(&bytes[header.suffix()]);
         self.version = Stamp::read(&bytes[header.stamp()], self.rest.origin).or(self.version);
         Some((header.column(), Stored::borrowed(&bytes[header.value()], self.version?)))
     }

@@ -114,7 +114,7 @@ impl Watches<'_> {
     /// The keys of the recorded changes from `from` on.
     pub fn changed_keys(self, from: LogIndex) -> impl Iterator<Item = impl Deref<Target = [u8]> + use<>> {
         let rows = self.rows.table(Table::History).iter_from(&from.0.to_be_bytes());
-        rows.map(|row| Key::from_slice(Table::History.user_key(&row.key)))
+        rows.map(|row| Key::from(Table::History.user_key(&row.key)))
     }
 
     /// The most that trims can free.

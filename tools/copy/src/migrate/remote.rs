@@ -1,6 +1,7 @@
 //! The Redis side of a migration: its primaries and their databases.
 
 use std::collections::BTreeMap;
+use std::iter;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
@@ -83,7 +84,12 @@ impl Remote {
         }
         let cluster_id = server.fact("haystack_cluster_id");
         let is_cluster = server.is("cluster_enabled", "1");
-        let node = Node { endpoint, id: None, slots: vec![0..=SLOTS - 1], caches_info: cluster_id.is_some() };
+        let node = Node {
+            endpoint,
+            id: None,
+            slots: iter::once(0..=SLOTS - 1).collect(),
+            caches_info: cluster_id.is_some(),
+        };
         if node.caches_info && is_cluster && only.is_none() {
             say("warning: this port shows only database 0; name the `resp` port to copy the others too");
         }

@@ -113,9 +113,9 @@ fn encoding_adjacent_ack_ranges_panics() {
 fn ack_is_not_written_without_room_or_ranges() {
     let mut out = Vec::new();
     assert_eq!(put_ack(&mut out, 100, 0, []), 0);
-    assert_eq!(put_ack(&mut out, 4, 0, [1..=1]), 0);
+    assert_eq!(put_ack(&mut out, 4, 0, core::iter::once(1..=1)), 0);
     assert!(out.is_empty());
-    assert_eq!(put_ack(&mut out, 5, 0, [1..=1]), 1);
+    assert_eq!(put_ack(&mut out, 5, 0, core::iter::once(1..=1)), 1);
 }
 
 #[test]

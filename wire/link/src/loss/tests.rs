@@ -28,10 +28,12 @@ fn rtt(ms: u32) -> Rtt {
     rtt
 }
 
-fn ack(sent: &mut Sent, now: Instant, ranges: &[RangeInclusive<u64>]) -> (Acked, Vec<Run>) {
+/// Acknowledges the ranges, each given by its first and last packet.
+fn ack(sent: &mut Sent, now: Instant, ranges: &[(u64, u64)]) -> (Acked, Vec<Run>) {
     let mut arrived = Vec::new();
-    let largest = *ranges[0].end();
-    let acked = sent.on_ack(now, largest, ranges.iter().cloned(), |run| arrived.push(*run)).unwrap();
+    let largest = ranges[0].1;
+    let ranges = ranges.iter().map(|&(first, last)| first..=last);
+    let acked = sent.on_ack(now, largest, ranges, |run| arrived.push(*run)).unwrap();
     (acked, arrived)
 }
 
@@ -46,13 +48,13 @@ fn lost(sent: &mut Sent, now: Instant, rtt: &Rtt) -> Vec<Run> {
 fn acknowledged_data_is_reported_once() {
     let mut sent = sent(10);
     assert_eq!(sent.in_flight(), 10_000);
-    let (acked, arrived) = ack(&mut sent, at(20), &[5..=6, 1..=2]);
+    let (acked, arrived) = ack(&mut sent, at(20), &[(5, 6), (1, 2)]);
     assert_eq!(arrived, [run(5), run(6), run(1), run(2)]);
     assert_eq!((acked.bytes, acked.rtt), (4000, Some((14 * MS, true))));
     assert_eq!(acked.acknowledged_below, 6);
-    let (acked, arrived) = ack(&mut sent, at(21), &[5..=7, 0..=2]);
+    let (acked, arrived) = ack(&mut sent, at(21), &[(5, 7), (0, 2)]);
     assert_eq!((arrived, acked.bytes), (vec![run(7), run(0)], 2000));
-    let (acked, arrived) = ack(&mut sent, at(22), &[5..=7]);
+    let (acked, arrived) = ack(&mut sent, at(22), &[(5, 7)]);
     assert_eq!((arrived.len(), acked.bytes, acked.rtt), (0, 0, None));
     assert_eq!(sent.in_flight(), 4000);
 }
@@ -60,7 +62,7 @@ fn acknowledged_data_is_reported_once() {
 #[test]
 fn ack_of_unsent_packet_is_rejected() {
     let mut sent = sent(3);
-    assert_eq!(sent.on_ack(at(9), 3, [3..=3].into_iter(), |_| ()).err(), Some(NeverSent));
+    assert_eq!(sent.on_ack(at(9), 3, core::iter::once(3..=3), |_| ()).err(), Some(NeverSent));
     assert_eq!(sent.in_flight(), 3000);
 }
 
@@ -68,7 +70,7 @@ fn ack_of_unsent_packet_is_rejected() {
 fn loss_is_detected_by_packet_or_time_threshold() {
     let mut sent = sent(10);
     let rtt = rtt(40);
-    ack(&mut sent, at(45), &[4..=4]);
+    ack(&mut sent, at(45), &[(4, 4)]);
     assert_eq!(lost(&mut sent, at(45), &rtt), [run(0), run(1)], "three or more behind, or 45 ms old");
     assert_eq!(sent.loss_at(), Some(at(2 + 45)));
     assert_eq!(lost(&mut sent, at(46), &rtt), []);
@@ -82,14 +84,14 @@ fn loss_is_detected_by_packet_or_time_threshold() {
 fn spurious_loss_raises_the_reordering_threshold() {
     let mut sent = sent(40);
     let rtt = rtt(100);
-    ack(&mut sent, at(50), &[8..=8]);
+    ack(&mut sent, at(50), &[(8, 8)]);
     assert_eq!(lost(&mut sent, at(50), &rtt).len(), 6);
     sent.begin_recovery(6);
-    let (acked, arrived) = ack(&mut sent, at(52), &[0..=8]);
+    let (acked, arrived) = ack(&mut sent, at(52), &[(0, 8)]);
     assert_eq!((acked.spurious, arrived.len()), (6, 8), "8 packets arrived, 6 of them declared lost");
     assert!(sent.all_spurious(acked.spurious));
     assert!(!sent.all_spurious(acked.spurious), "once");
-    ack(&mut sent, at(54), &[15..=15]);
+    ack(&mut sent, at(54), &[(15, 15)]);
     assert_eq!(lost(&mut sent, at(54), &rtt), [], "within the raised reordering threshold");
 }
 
@@ -110,7 +112,7 @@ fn probe_timeouts_resend_oldest_packets_and_the_third_resends_all() {
         sent.on_probe_timeout(false, |_| ());
         assert!(sent.backed_off(&rtt) <= Duration::from_secs(1));
     }
-    let (acked, _) = ack(&mut sent, at(5000), &[3..=3]);
+    let (acked, _) = ack(&mut sent, at(5000), &[(3, 3)]);
     assert_eq!(acked.spurious, 1);
     assert!(!sent.is_blackout());
     assert_eq!(sent.threshold, THRESHOLD_INITIAL, "silence is not reordering");
@@ -149,9 +151,9 @@ fn delivery_rate_is_measured_from_the_first_packet() {
     sent.set_app_limited();
     let packet = Outgoing { bytes: 1000, eliciting: true, acknowledges: 0 };
     sent.push(at(1), packet, &[]);
-    let (acked, _) = ack(&mut sent, at(10), &[0..=0]);
+    let (acked, _) = ack(&mut sent, at(10), &[(0, 0)]);
     assert!(!acked.newest.unwrap().app_limited);
-    let (acked, _) = ack(&mut sent, at(11), &[1..=1]);
+    let (acked, _) = ack(&mut sent, at(11), &[(1, 1)]);
     let newest = acked.newest.unwrap();
     assert!(newest.app_limited);
     assert_eq!(newest.delivery_rate, Some(2000 * 1000 / 11));

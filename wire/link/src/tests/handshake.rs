@@ -10,7 +10,7 @@ use crate::keys::{KeyRing, Rights, Role, new_cluster_key};
 
 /// The sender and kind of each recorded datagram.
 fn transcript(sim: &LinkSim) -> Vec<String> {
-    let name = |addr| sim.hosts.iter().position(|host| host.addr == addr).map_or(9, |at| at);
+    let name = |addr| sim.hosts.iter().position(|host| host.addr == addr).unwrap_or(9);
     let line = |wire: &Wire| {
         let what = match peek(&wire.message) {
             Ok(Peeked::Short { packet_number, .. }) => format!("packet {packet_number}"),

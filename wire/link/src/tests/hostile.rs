@@ -429,7 +429,7 @@ fn protocol_violation_ends_the_session_and_a_new_one_is_established() {
             }
         },
         |out| {
-            put_ack(out, 100, 0, [1_000_000..=1_000_000]);
+            put_ack(out, 100, 0, core::iter::once(1_000_000..=1_000_000));
         },
         |out| out.push(0x1f),
         |out| {

@@ -10,7 +10,7 @@ use haystack_wire::message::caches::Scope;
 use haystack_wire::message::client::BorrowedWrite;
 use haystack_wire::message::data::{Call, TransactionId};
 use haystack_wire::message::large::LargeCall;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::store::Store;
 
@@ -34,7 +34,7 @@ pub(super) enum WriterId {
 #[derive(Debug)]
 pub(in crate::group) struct Writer {
     pub(super) id: WriterId,
-    pub(super) keys: SmallVec<[Bytes; 1]>,
+    pub(super) keys: SmallVec<Bytes, 1>,
     pub(super) scopes: Vec<Scope>,
 }
 
@@ -53,7 +53,7 @@ impl Writer {
     /// are evicted, and a new kind of write must be added here.
     pub(in crate::group) fn of(command: &Bytes) -> Option<Self> {
         if let Some(write) = BorrowedWrite::of(command) {
-            let keys = smallvec![command.slice_ref(write.change.key())];
+            let keys = SmallVec::inline([command.slice_ref(write.change.key())]);
             return Some(Self { id: WriterId::Write(write.session, write.seq), keys, scopes: Vec::new() });
         }
         if LargeCall::is_stage(command) {

@@ -41,7 +41,7 @@ impl Dirty {
         }
         // A dirty group was used in this loop iteration, and is still cached.
         let clean = ids.filter(|id| self.position(*id).is_err()).filter_map(|id| groups.get(&id));
-        let clean: SmallVec<[&Group; 32]> = clean.inspect(|group| prefetch(*group)).collect();
+        let clean: SmallVec<&Group, 32> = clean.inspect(|group| prefetch(*group)).collect();
         clean.iter().for_each(|group| group.prefetch_parts());
     }
 

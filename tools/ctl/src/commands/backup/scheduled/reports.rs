@@ -29,7 +29,8 @@ impl Host {
         let by_address = || {
             let is_own = |ip: IpAddr| !ip.is_loopback() && is_local(ip);
             let row = view.members().find(|row| is_own(row.addr.ip()))?;
-            Some((row.name.clone(), row.node?)).filter(|_| !instances::configs(dir).is_empty())
+            let node = row.node?;
+            (!instances::configs(dir).is_empty()).then(|| (row.name.clone(), node))
         };
         let Some((name, node)) = stored.or_else(by_address) else { return Self::default() };
         Self {
