@@ -310,6 +310,8 @@ fn names(situation: &Situation<'_>, is_meant: impl Fn(Option<&Holding>) -> bool)
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use haystack_wire::keys::new_cluster_key;
 
     use super::*;
@@ -332,8 +334,8 @@ mod tests {
 
     #[test]
     fn a_rotation_waits_for_the_link_to_a_live_node_and_refuses_to_cut_off_a_dead_one() {
-        assert!(matches!(check_with_unlinked(&[true], false), Err(AdminReply::Again(_))));
-        assert!(matches!(check_with_unlinked(&[true, false], false), Err(AdminReply::Refused(_))));
+        assert_matches!(check_with_unlinked(&[true], false), Err(AdminReply::Again(_)));
+        assert_matches!(check_with_unlinked(&[true, false], false), Err(AdminReply::Refused(_)));
         assert!(check_with_unlinked(&[true, false], true).is_ok());
     }
 }

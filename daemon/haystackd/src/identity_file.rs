@@ -186,6 +186,8 @@ pub(crate) fn replace(path: &Path, mode: u32, bytes: &[u8]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -212,7 +214,7 @@ mod tests {
         let (file, persisted) = IdentityFile::open(dir.path(), "n1").unwrap();
         file.begin(persisted).unwrap();
         let refused = IdentityFile::open(dir.path(), "n1").unwrap_err();
-        assert!(matches!(&refused, Failure::Locked { .. }), "{refused}");
+        assert_matches!(&refused, Failure::Locked { .. }, "{refused}");
         drop(file);
         IdentityFile::open(dir.path(), "n1").unwrap();
     }
@@ -229,7 +231,7 @@ mod tests {
         for damaged in [bytes, Vec::new(), b"hello".to_vec()] {
             std::fs::write(&path, &damaged).unwrap();
             let refused = IdentityFile::open(dir.path(), "n1").unwrap_err();
-            assert!(matches!(&refused, Failure::IdentityDamaged { .. }), "{refused}");
+            assert_matches!(&refused, Failure::IdentityDamaged { .. }, "{refused}");
             assert_eq!(std::fs::read(&path).unwrap(), damaged);
         }
     }

@@ -151,6 +151,8 @@ pub fn decode_report(frame: &[u8]) -> io::Result<Report> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use haystack_commands::protocol::Limit;
 
     use super::*;
@@ -164,7 +166,7 @@ mod tests {
             write_report(&report, &mut frame).unwrap();
             assert_eq!(frame, Draft::of(&report).complete(&report));
             assert_eq!(frame_len(&frame), Some(frame.len()));
-            assert!(matches!(decode_report(&frame), Ok(Report::Ended(Err(decoded))) if decoded == error));
+            assert_matches!(decode_report(&frame), Ok(Report::Ended(Err(decoded))) if decoded == error);
             frame.push(0);
             assert!(decode_report(&frame).is_err());
         }

@@ -35,6 +35,8 @@ pub(crate) static FUNCTIONS: Functions = &[
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use mlua::{Lua, Value};
 
     use super::*;
@@ -84,8 +86,6 @@ mod tests {
         let lua = Lua::new();
         let value =
             lua.load("local t = ('x'):rep(1e4) for i = 1, 99 do t = {t, t} end return t").eval().unwrap();
-        assert!(
-            matches!(encode::document(&lua, Settings::DEFAULT, &value), Err(Error::Lua(error)) if error.to_string().contains("longer than"))
-        );
+        assert_matches!(encode::document(&lua, Settings::DEFAULT, &value), Err(Error::Lua(error)) if error.to_string().contains("longer than"));
     }
 }

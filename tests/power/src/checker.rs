@@ -82,6 +82,8 @@ fn follows(later: Option<Write>, earlier: Write) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::event::Report;
 
@@ -96,9 +98,9 @@ mod tests {
         assert_eq!(after_cut(Some(write(5, 50))), Ok(()));
         assert_eq!(after_cut(Some(write(6, 51))), Ok(()));
         for found in [None, Some(write(4, 40)), Some(write(4, 60)), Some(write(6, 50))] {
-            assert!(matches!(after_cut(found), Err(Violation::Lost { .. })), "{found:?}");
+            assert_matches!(after_cut(found), Err(Violation::Lost { .. }), "{found:?}");
         }
-        assert!(matches!(after_cut(Some(write(5, 51))), Err(Violation::AppliedTwice { .. })));
+        assert_matches!(after_cut(Some(write(5, 51))), Err(Violation::AppliedTwice { .. }));
     }
 
     #[test]

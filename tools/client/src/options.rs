@@ -127,6 +127,7 @@ impl Options {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io;
     use std::net::SocketAddr;
 
@@ -149,7 +150,7 @@ mod tests {
         assert_eq!(resolved(&[]), Err(Error::Usage(Usage::NoAddress)));
         for text in ["256.0.0.1:x:y", "127.0.0.1:99999", "h:0", "http://h"] {
             let error = resolved(&[text]).unwrap_err();
-            assert!(matches!(error, Error::Io { kind: io::ErrorKind::InvalidInput, .. }), "{error}");
+            assert_matches!(error, Error::Io { kind: io::ErrorKind::InvalidInput, .. }, "{error}");
             let said = error.to_string();
             assert!(said.starts_with("looking up the daemons' addresses: ") && said.contains(text), "{said}");
         }

@@ -7,6 +7,7 @@ mod memory;
 mod model;
 mod server;
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -68,7 +69,7 @@ fn commands_beyond_the_limits_are_refused_before_they_read_or_write() {
                     zremrangebyrank z 0 149; zrangestore d z 0 50; copy h d; rename z d; spop s 101; xtrim x maxlen 150";
     for command in numbered(commands, 0..1) {
         let (replies, cost) = server.run(std::slice::from_ref(&command));
-        assert!(matches!(&replies[0], Reply::Refused(error) if error.limit == Limit::Elements), "{command}");
+        assert_matches!(&replies[0], Reply::Refused(error) if error.limit == Limit::Elements, "{command}");
         assert!(cost.read <= 2 && cost.written == 0, "{command}: {cost:?}");
     }
 }

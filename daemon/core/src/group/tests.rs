@@ -1,5 +1,7 @@
 //! Tests of a group with a single replica.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use haystack_wire::ids::{Epoch, SessionId};
 use haystack_wire::keys::Rights;
@@ -100,7 +102,7 @@ fn get_of_another_groups_key_is_refused_with_wrong_group() {
         assert_eq!(outcome, Outcome::Refused(Refusal::WrongGroup { slot, epoch: Epoch(5) }));
     }
     let mut owner = Alone::new(8192, 16_383);
-    assert!(matches!(owner.ask(RequestBody::Get { key, stale: false }), Outcome::Read { found: None, .. }));
+    assert_matches!(owner.ask(RequestBody::Get { key, stale: false }), Outcome::Read { found: None, .. });
 }
 
 #[test]
@@ -117,7 +119,7 @@ fn learner_without_state_serves_no_stale_read() {
     let request = Request { id: 9, group: GroupId(1), history: HistoryId(0), body };
     let mut sink = Sink::new();
     let handled = learner.on_request(now, ORIGIN, Rights::ALL, &request, &mut sink);
-    assert!(matches!(handled, Handled::NotLeader(_)), "{handled:?}");
+    assert_matches!(handled, Handled::NotLeader(_));
     assert!(sink.is_empty());
 }
 
@@ -144,9 +146,9 @@ fn follower_serves_no_stale_read_until_it_has_applied_its_backlog() {
     let body = RequestBody::Get { key, stale: true };
     let request = Request { id: 9, group: GroupId(1), history: HistoryId(0), body: body.clone() };
     let handled = alone.group.on_request(alone.now, ORIGIN, Rights::ALL, &request, &mut alone.sink);
-    assert!(matches!(handled, Handled::NotLeader(_)), "{handled:?}");
+    assert_matches!(handled, Handled::NotLeader(_));
     alone.pass(Duration::from_millis(50));
-    assert!(matches!(alone.ask(body), Outcome::Stale { found: Some(_), .. }));
+    assert_matches!(alone.ask(body), Outcome::Stale { found: Some(_), .. });
 }
 
 #[test]
@@ -156,10 +158,10 @@ fn scan_is_refused_unless_its_slots_match_the_groups_exactly() {
         let slots = SlotRange { first: Slot(first), last: Slot(last) };
         RequestBody::Scan { slots, after: None, limit: 100 }
     };
-    assert!(matches!(owner.ask(scan(0, 8191)), Outcome::Page { more: false, .. }));
+    assert_matches!(owner.ask(scan(0, 8191)), Outcome::Page { more: false, .. });
     for (first, last) in [(0, 16_383), (0, 4000), (8192, 16_383)] {
         let told = owner.ask(scan(first, last));
-        assert!(matches!(told, Outcome::Refused(Refusal::WrongGroup { epoch: Epoch(5), .. })), "{told:?}");
+        assert_matches!(told, Outcome::Refused(Refusal::WrongGroup { epoch: Epoch(5), .. }));
     }
 }
 

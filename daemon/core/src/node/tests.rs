@@ -1,5 +1,6 @@
 //! Tests of whole nodes on a lossless simulated network.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -627,7 +628,7 @@ fn abandoning_a_cluster_clears_the_map_and_coordinator() {
         let now = sim.now;
         let node = sim.nodes[at].as_mut().unwrap();
         let told = node.admin(now, &AdminRequest::AbandonOldData).unwrap();
-        assert!(matches!(told, AdminReply::Done(_)), "{told:?}");
+        assert_matches!(told, AdminReply::Done(_));
     }
     sim.pass(Duration::from_secs(10));
     for node in sim.live() {

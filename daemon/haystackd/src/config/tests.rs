@@ -4,6 +4,7 @@ mod image;
 mod properties;
 mod transient;
 
+use std::assert_matches;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
@@ -492,10 +493,10 @@ fn out_of_range_replica_counts_durations_and_zone_name_lengths_are_refused() {
         "busy_poll = 1001",
     ] {
         let text = format!("founders = [\"127.0.0.1\"]\n{line}");
-        assert!(matches!(load_text(&text), Err(Failure::Config(_))), "{line}");
+        assert_matches!(load_text(&text), Err(Failure::Config(_)), "{line}");
     }
     let text = format!("founders = [\"127.0.0.1\"]\nzone = \"{}\"", "z".repeat(65));
-    assert!(matches!(load_text(&text), Err(Failure::Config(_))));
+    assert_matches!(load_text(&text), Err(Failure::Config(_)));
 }
 
 #[test]
@@ -527,6 +528,6 @@ fn an_ambiguous_cache_rule_draws_a_warning_and_makes_nothing_evictable() {
     for rules in ["'0:'", "'0:page:,1'", "['1', '2:volatile-lru']", "['0:page: = volatile-lru']"] {
         let resolved = load_text(&format!("founders = ['127.0.0.1']\ncaches = {rules}")).unwrap();
         assert!(resolved.node.caches.is_empty(), "{rules}");
-        assert!(matches!(&resolved.warnings[..], [one] if one.contains("ambiguous cache")), "{rules}");
+        assert_matches!(&resolved.warnings[..], [one] if one.contains("ambiguous cache"), "{rules}");
     }
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use haystack_wire::level::Level;
 use haystack_wire::message::admin::Status;
 use haystack_wire::message::memory::MemoryUsage;
@@ -189,7 +191,7 @@ fn a_level_below_the_oldest_is_a_problem_once_a_node_has_this_release() {
         assert_eq!(judge(&with(level, &[old, old, old])).health, Health::Ok);
         let view = with(level, &[old, new, old]);
         for problems in [judge(&view).problems, missing(&view), before_restart(&view, &Plans::default())] {
-            assert!(matches!(&problems[..], [problem] if problem.contains(remedy)), "{problems:?}");
+            assert_matches!(&problems[..], [problem] if problem.contains(remedy), "{problems:?}");
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Compares the incremental digest with a full recomputation.
 
+use std::assert_matches;
+
 use haystack_wire::rng::Rng;
 
 use super::*;
@@ -61,7 +63,7 @@ fn incremental_digest_matches_recomputation_with_long_values() {
             1 => cas(key, Expect::Absent, &value),
             _ => put(key, &value),
         };
-        assert!(matches!(log.apply(&write(0, seq, seq, change)), Outcome::Applied { .. }));
+        assert_matches!(log.apply(&write(0, seq, seq, change)), Outcome::Applied { .. });
         assert_eq!(log.store.digest(), from_scratch(&log.store), "after write {seq}");
     }
     let there = log.store.divide(LogIndex(log.next), Slot(8192), GroupId(9)).expect("the split is valid");

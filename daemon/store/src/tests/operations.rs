@@ -7,6 +7,8 @@ mod outages;
 
 mod receipts;
 
+use std::assert_matches;
+
 use haystack_kit::scaled;
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::message::client::VALUE_LIMIT;
@@ -258,7 +260,7 @@ fn listing_skips_expired_keys_in_bounded_steps() {
     let page =
         |after: &Bytes| log.store.keys().read_page(Listing { after: Some(after), limit: 300, ..ALL }, SECOND);
     assert_eq!(page(&keys[1]), Ok(Page::Skipped(keys[5].clone())));
-    assert!(matches!(page(&keys[5]), Ok(Page::Entries(entries, false)) if entries[0].key == keys[9]));
+    assert_matches!(page(&keys[5]), Ok(Page::Entries(entries, false)) if entries[0].key == keys[9]);
 }
 
 #[test]

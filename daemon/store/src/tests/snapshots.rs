@@ -1,5 +1,7 @@
 //! Snapshot cases that the random tests do not reach.
 
+use std::assert_matches;
+
 use haystack_wire::message::snapshot::Part;
 use haystack_wire::rng::Rng;
 
@@ -9,7 +11,7 @@ fn fill(log: &mut Log, count: usize, value: &str, seq: &mut u64) {
     for n in 0..count {
         let key = Bytes::from(format!("{n:06}"));
         let outcome = log.apply(&write(0, *seq, *seq, put(&key, value)));
-        assert!(matches!(outcome, Outcome::Applied { .. }), "{outcome:?}");
+        assert_matches!(outcome, Outcome::Applied { .. });
         *seq += 1;
     }
 }
@@ -106,7 +108,7 @@ fn an_overlay_that_grows_too_large_ends_the_snapshot() {
     let kept = log.store.overlays().bytes();
     fill(&mut log, 50, "z", &mut seq);
     assert_eq!(log.store.overlays().bytes(), kept, "the overlay saves a record only once");
-    assert!(matches!(log.store.chunk(id, &Part::Contents, 10), Chunk::Bytes { .. }));
+    assert_matches!(log.store.chunk(id, &Part::Contents, 10), Chunk::Bytes { .. });
     fill(&mut log, 100, "y", &mut seq);
     assert_eq!(log.store.chunk(id, &Part::Contents, 10), Chunk::Gone);
     assert_eq!((log.store.overlays().bytes(), log.store.stats().overrun), (0, 1));
@@ -201,9 +203,9 @@ fn snapshot_with_wrong_digest_or_group_is_rejected() {
     let other = FrozenId { digest: id.digest ^ 1, ..id };
     assert_eq!(take(GROUP, Slot(16_383), other), Err(RestoreError::Digest));
     let earlier = FrozenId { index: LogIndex(3), ..id };
-    assert!(matches!(take(GROUP, Slot(16_383), earlier), Err(RestoreError::Malformed(_))));
-    assert!(matches!(take(GroupId(9), Slot(16_383), id), Err(RestoreError::Malformed(_))));
-    assert!(matches!(take(GROUP, Slot(9), id), Err(RestoreError::Malformed(_))));
+    assert_matches!(take(GROUP, Slot(16_383), earlier), Err(RestoreError::Malformed(_)));
+    assert_matches!(take(GroupId(9), Slot(16_383), id), Err(RestoreError::Malformed(_)));
+    assert_matches!(take(GROUP, Slot(9), id), Err(RestoreError::Malformed(_)));
 }
 
 #[test]
@@ -245,7 +247,7 @@ fn malformed_snapshot_is_rejected_despite_a_matching_digest() {
     for wrong in
         [[("a", 1), ("c", 8), ("b", 3)], [("a", 1), ("b", 8), ("b", 8)], [("a", 1), ("b", 9), ("c", 3)]]
     {
-        assert!(matches!(of_records(&wrong), Err(RestoreError::Malformed(_))), "{wrong:?}");
+        assert_matches!(of_records(&wrong), Err(RestoreError::Malformed(_)), "{wrong:?}");
     }
 }
 

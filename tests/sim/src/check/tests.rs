@@ -1,5 +1,7 @@
 //! Feeds known violations to each checker, to show that it can fail.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, ViewId};
@@ -46,7 +48,7 @@ fn assert_linearizable(calls: &[Call]) {
 }
 
 fn assert_violation(calls: &[Call]) {
-    assert!(matches!(search(calls, BUDGET), Verdict::Violation(_)), "{calls:?}");
+    assert_matches!(search(calls, BUDGET), Verdict::Violation(_), "{calls:?}");
 }
 
 #[test]

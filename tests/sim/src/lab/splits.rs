@@ -96,6 +96,8 @@ fn settle(sim: &mut Cluster, expected: RangeInclusive<usize>, request: impl Fn(u
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use bytes::Bytes;
     use haystack_client::Ticket;
     use haystack_client::core::{Answer, Operation};
@@ -184,10 +186,10 @@ mod tests {
             let at = sim.world.administrators().start;
             ask(sim, at, Operation::Resolve(ticket)).unwrap().outcome
         };
-        assert!(matches!(resolve(sim, after), Ok(Answer::NeverApplies)));
-        assert!(matches!(resolve(sim, before), Ok(Answer::Expired)), "it may have been inherited");
+        assert_matches!(resolve(sim, after), Ok(Answer::NeverApplies));
+        assert_matches!(resolve(sim, before), Ok(Answer::Expired), "it may have been inherited");
         (0..3).for_each(|at| sim.world.restart(at));
         sim.await_state("the cluster serves", crate::quorum::is_serving).unwrap();
-        assert!(matches!(resolve(sim, after + 1000), Ok(Answer::NeverApplies)));
+        assert_matches!(resolve(sim, after + 1000), Ok(Answer::NeverApplies));
     }
 }

@@ -1,5 +1,6 @@
 //! The blocking driver against a fake daemon on a real loopback socket.
 
+use std::assert_matches;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -143,8 +144,8 @@ fn each_blocking_call_returns_its_result() {
     let found = connection.get("a").unwrap().unwrap();
     assert_eq!((found.value, found.version), (Bytes::from("1"), version));
     let outcome = connection.cas("a", Expect::Absent, "2").unwrap();
-    assert!(matches!(outcome, CasOutcome::Mismatch { actual: Some(actual) } if actual.version == version));
-    assert!(matches!(connection.cas("a", Expect::Version(version), "2").unwrap(), CasOutcome::Written(_)));
+    assert_matches!(outcome, CasOutcome::Mismatch { actual: Some(actual) } if actual.version == version);
+    assert_matches!(connection.cas("a", Expect::Version(version), "2").unwrap(), CasOutcome::Written(_));
     assert_eq!(connection.get_stale("a").unwrap().found.unwrap().value, "2");
     let last = connection.get("a").unwrap().unwrap().version;
     assert_eq!(connection.delete("a").unwrap().previous, Some(last));
@@ -189,7 +190,7 @@ fn an_unknown_write_can_be_resolved_after_its_connection_is_dropped() {
     daemon.script(|store| store.is_silent = false);
     drop(connection);
     let mut other = Connection::connect(options(&daemon)).unwrap();
-    assert!(matches!(other.resolve(&ticket).unwrap(), Resolved::Applied { .. }));
+    assert_matches!(other.resolve(&ticket).unwrap(), Resolved::Applied { .. });
 }
 
 #[test]
@@ -201,7 +202,7 @@ fn a_pipeline_returns_every_outcome_in_order() {
     let puts = (0..9_999).map(|n| Operation::put(key(n), n.to_string())).chain([too_long]);
     let ends = connection.pipeline(puts).unwrap();
     assert!(ends[..9_999].iter().all(|end| matches!(end, Ok(Answer::Applied { .. }))));
-    assert!(matches!(ends[9_999], Err(Error::Usage(_))));
+    assert_matches!(ends[9_999], Err(Error::Usage(_)));
     let ends = connection.pipeline((0..9_999).map(|n| Operation::get(key(n)))).unwrap();
     for (n, end) in ends.into_iter().enumerate() {
         let Ok(Answer::Read { found: Some(found), .. }) = end else { panic!("{n}: {end:?}") };
@@ -245,10 +246,10 @@ fn a_1_mb_value_round_trips() {
 fn an_unanswered_write_times_out_as_unknown_and_can_be_resolved() {
     let (daemon, mut connection) = connected();
     let ticket = unanswered(&daemon, &mut connection);
-    assert!(matches!(connection.get("a"), Err(Error::Timeout(_))));
+    assert_matches!(connection.get("a"), Err(Error::Timeout(_)));
     daemon.script(|store| store.is_silent = false);
     connection.set_timeout(Duration::from_secs(20));
-    assert!(matches!(connection.resolve(&ticket).unwrap(), Resolved::Applied { .. }));
+    assert_matches!(connection.resolve(&ticket).unwrap(), Resolved::Applied { .. });
     let never = Ticket { seq: ticket.seq + 1, ..ticket };
     assert_eq!(connection.resolve(&never).unwrap(), Resolved::NeverApplies);
 }

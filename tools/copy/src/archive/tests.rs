@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use haystack_wire::message::data::TTL_MAX_MS;
 use haystack_wire::slot::even_partitions;
 use proptest::prelude::*;
@@ -58,7 +60,7 @@ fn the_golden_file_with_expiry_round_trips_and_an_out_of_range_ttl_is_rejected()
     assert_eq!(read(golden).unwrap(), (with(1).to_vec(), summary));
     for ttl_ms in [0, TTL_MAX_MS + 1] {
         let (file, _) = write(&with(ttl_ms), ranges(1)).unwrap();
-        assert!(matches!(read(&file), Err(Defect::Damaged(_, "a record is invalid"))));
+        assert_matches!(read(&file), Err(Defect::Damaged(_, "a record is invalid")));
     }
 }
 
@@ -102,10 +104,10 @@ fn a_consistent_backup_differs_only_by_an_empty_block_of_records() {
 
 #[test]
 fn every_truncation_is_detected() {
-    assert!(matches!(read(&[]), Err(Defect::Empty)));
+    assert_matches!(read(&[]), Err(Defect::Empty));
     for len in 1..GOLDEN.len() {
         let defect = read(&GOLDEN[..len]).unwrap_err();
-        assert!(matches!(defect, Defect::Truncated(at) if at == len as u64), "{len}: {defect}");
+        assert_matches!(defect, Defect::Truncated(at) if at == len as u64, "{len}: {defect}");
     }
 }
 
@@ -128,8 +130,8 @@ fn missing_repeated_and_trailing_blocks_are_detected() {
     let records = &GOLDEN[RECORDS_AT..TRAILER_AT];
     let trailer = &GOLDEN[TRAILER_AT..];
     for file in [[start, trailer].concat(), [start, records, records, trailer].concat(), GOLDEN.repeat(2)] {
-        assert!(matches!(read(&file), Err(Defect::Damaged(..))));
-        assert!(matches!(read(&with_checksums(&file)), Err(Defect::Damaged(..))));
+        assert_matches!(read(&file), Err(Defect::Damaged(..)));
+        assert_matches!(read(&with_checksums(&file)), Err(Defect::Damaged(..)));
     }
 }
 

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use bytes::Bytes;
 use haystack_client::core::data::Answer;
 use haystack_client::core::data::cursor::Range;
@@ -80,7 +82,7 @@ fn a_dump_fails_if_a_new_partition_extends_beyond_the_slot_range_being_read() {
     let (_, map) = cluster(2);
     let slots = map.partitions[0].slots();
     let (ended, _) = dump_to(io::sink(), false, (cluster(1).0, map));
-    assert!(matches!(ended, Err(Ended::Cluster(part, Error::Protocol(_))) if part == slots), "{ended:?}");
+    assert_matches!(ended, Err(Ended::Cluster(part, Error::Protocol(_))) if part == slots);
 }
 
 #[test]
@@ -89,7 +91,7 @@ fn a_failed_dump_reports_the_unreadable_slots() {
     let slots = map.partition(GroupId(2)).unwrap().slots();
     cluster.group(2).leader = None;
     let (ended, tally) = dump_to(io::sink(), false, (cluster, map));
-    assert!(matches!(ended, Err(Ended::Cluster(part, Error::Timeout(_))) if part == slots), "{ended:?}");
+    assert_matches!(ended, Err(Ended::Cluster(part, Error::Timeout(_))) if part == slots);
     assert_eq!(tally.parts, 1);
 }
 
@@ -105,6 +107,6 @@ fn a_closed_pipe_is_not_an_error_but_a_full_disk_is() {
         }
     }
     let end = |kind| dump_to(Broken(kind), false, cluster(1)).0.unwrap_err();
-    assert!(matches!(end(io::ErrorKind::BrokenPipe), Ended::PipeClosed));
-    assert!(matches!(end(io::ErrorKind::StorageFull), Ended::Output(_)));
+    assert_matches!(end(io::ErrorKind::BrokenPipe), Ended::PipeClosed);
+    assert_matches!(end(io::ErrorKind::StorageFull), Ended::Output(_));
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::sync::mpsc::{Receiver, channel};
@@ -399,7 +400,7 @@ fn a_socket_failure_leaves_the_lines_in_flight_unknown() {
     assert_eq!(report.unknown.len(), fake.pending.len());
     assert!(report.unknown.is_sorted_by_key(|unknown| unknown.line));
     assert_eq!(report.exit(None), Exit::Unknown);
-    assert!(matches!(report.stop.unwrap().error, Error::Io { .. }));
+    assert_matches!(report.stop.unwrap().error, Error::Io { .. });
 }
 
 #[test]

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::failure::Exit;
 
@@ -77,7 +79,7 @@ fn an_invalid_command_line_is_a_usage_failure_but_help_is_not() {
     }
     for line in ["haystackctl --help", "haystackctl cas --help", "haystackctl key new -h", "haystackctl -V"] {
         let text = parse(line.split(' ').map(OsString::from));
-        assert!(matches!(text, Ok(Asked::Text(_))), "{line}: {text:?}");
+        assert_matches!(text, Ok(Asked::Text(_)), "{line}: {text:?}");
     }
 }
 
@@ -133,8 +135,8 @@ fn inspection_commands_parse_with_their_options() {
     assert_eq!((events.follow, events.from), (true, 17));
     let (Command::Where(key), _) = asked("haystackctl where -- -k") else { panic!("no where") };
     assert_eq!(key.key, "-k");
-    assert!(matches!(asked("haystackctl members --timeout 1").0, Command::Members));
-    assert!(matches!(asked("haystackctl coordinator").0, Command::Coordinator));
+    assert_matches!(asked("haystackctl members --timeout 1").0, Command::Members);
+    assert_matches!(asked("haystackctl coordinator").0, Command::Coordinator);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Splits, moves and recoveries of partitions while operations are in flight.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId, SessionId, Version};
 use haystack_wire::message::client::{Effect, Outcome, Refusal};
@@ -145,7 +147,7 @@ fn an_unanswered_write_is_fenced_and_renumbered_if_its_session_began_after_a_spl
 #[test]
 fn an_unanswered_write_stays_unknown_if_the_new_group_may_have_forgotten_its_session() {
     let (mut sim, op) = write_in_a_late_session([Act::Serve, Act::Answer(Outcome::SessionExpired)]);
-    assert!(matches!(sim.finish(op), Err(Error::Unknown(_))));
+    assert_matches!(sim.finish(op), Err(Error::Unknown(_)));
     assert_eq!((writes(&sim), sim.daemons[0].script.len()), (0, 0));
 }
 
@@ -351,10 +353,7 @@ fn recovering_one_partition_ends_only_its_own_sessions() {
         map.partitions[0].history = HistoryId(1);
     }
     let told = sim.finish(ops[0]);
-    assert!(
-        matches!(told, Err(Error::HistoryForked { history: HistoryId(1), maybe_applied: true, .. })),
-        "{told:?}"
-    );
+    assert_matches!(told, Err(Error::HistoryForked { history: HistoryId(1), maybe_applied: true, .. }));
     let (_, session, seq) = written(sim.complete(ops[1]));
     assert_eq!((session, seq), (sessions[1], 2));
     assert_ne!(put(&mut sim, &keys[0], "3").1, sessions[0]);

@@ -1,5 +1,7 @@
 //! How the partition map is kept fresh, and what the client does with it.
 
+use std::assert_matches;
+
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::message::client::Effect;
 use haystack_wire::message::directory::NodeState;
@@ -12,7 +14,7 @@ use crate::{Answer, Operation};
 const MANY: usize = 20;
 
 fn written(answer: Result<Answer, Error>) {
-    assert!(matches!(answer, Ok(Answer::Applied { effect: Effect::Written, .. })), "{answer:?}");
+    assert_matches!(answer, Ok(Answer::Applied { effect: Effect::Written, .. }));
 }
 
 fn put(sim: &mut ClientSim) {

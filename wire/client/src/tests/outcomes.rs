@@ -1,5 +1,7 @@
 //! The outcome that the client reports when attempts are lost or refused (docs/internals/consensus.md#client-sessions).
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use haystack_wire::ids::{Epoch, GroupId, HistoryId, Slot};
 use haystack_wire::message::admin::SlotRange;
@@ -28,7 +30,7 @@ fn put_cas_and_delete_return_their_effects_and_share_one_session() {
     assert_eq!(effect(sim.call(put("a", "1"), 5000)), Effect::Written);
     assert_eq!(value(sim.call(Operation::get("a"), 5000)), Some(Bytes::from("1")));
     let mismatch = effect(sim.call(Operation::cas("a", Expect::Absent, "2"), 5000));
-    assert!(matches!(mismatch, Effect::Mismatch { actual: Some(actual) } if actual.value == "1"));
+    assert_matches!(mismatch, Effect::Mismatch { actual: Some(actual) } if actual.value == "1");
     let expect = Expect::Value(Bytes::from("1"));
     let Ok(Answer::Applied { at, effect: Effect::Written }) =
         sim.call(Operation::cas("a", expect, "2"), 5000)
@@ -50,7 +52,7 @@ fn a_write_whose_reply_is_lost_is_retried_with_the_same_number_and_applied_once(
     let op = sim.submit(put("a", "1"), 5000);
     let completion = sim.complete(op);
     assert_eq!(completion.attempts, 2);
-    assert!(matches!(completion.outcome, Ok(Answer::Applied { effect: Effect::Written, .. })));
+    assert_matches!(completion.outcome, Ok(Answer::Applied { effect: Effect::Written, .. }));
     let applied = sim.cluster().group(1).applied.len();
     assert_eq!(applied, 2);
     let numbers: Vec<u64> = sim
@@ -101,7 +103,7 @@ fn a_refusal_is_reported_only_if_every_attempt_was_refused() {
     let op = sim.submit(put("a", "2"), 3000);
     let completion = sim.complete(op);
     assert!(completion.attempts > 2);
-    assert!(matches!(completion.outcome, Err(Error::Unknown(_))), "{completion:?}");
+    assert_matches!(completion.outcome, Err(Error::Unknown(_)), "{completion:?}");
     sim.daemons[0].default_act = Act::Serve;
     sim.release(0);
     assert_eq!(value(sim.call(Operation::get("a"), 5000)), Some(Bytes::from("2")));
@@ -151,7 +153,7 @@ fn a_session_can_be_closed_only_after_all_its_writes_are_answered() {
     let commands = sim.daemons.iter().flat_map(super::fake::Daemon::commands);
     let closes: Vec<Command> =
         commands.filter(|command| matches!(command, Command::CloseSession { .. })).collect();
-    assert!(matches!(closes[..], [Command::CloseSession { ack_below: 3, .. }]), "{closes:?}");
+    assert_matches!(closes[..], [Command::CloseSession { ack_below: 3, .. }], "{closes:?}");
     assert_eq!(effect(sim.call(put("a", "2"), 5000)), Effect::Written);
     assert_eq!(sim.client.stats().sessions, 2);
 }
@@ -219,7 +221,7 @@ fn session_expiry_is_reported_and_later_writes_use_a_new_session() {
     sim.call(put("a", "0"), 5000).unwrap();
     sim.cluster().group(1).sessions.clear();
     let told = sim.call(put("a", "1"), 5000);
-    assert!(matches!(told, Err(Error::SessionExpired { maybe_applied: false, .. })), "{told:?}");
+    assert_matches!(told, Err(Error::SessionExpired { maybe_applied: false, .. }));
     assert_eq!(effect(sim.call(put("a", "2"), 5000)), Effect::Written);
     assert_eq!(sim.client.stats().sessions, 2);
     sim.daemons[0].script.push_back(Act::ServeSilently);
@@ -227,7 +229,7 @@ fn session_expiry_is_reported_and_later_writes_use_a_new_session() {
     sim.run(50);
     sim.cluster().group(1).sessions.clear();
     let told = sim.finish(op);
-    assert!(matches!(told, Err(Error::SessionExpired { maybe_applied: true, .. })), "{told:?}");
+    assert_matches!(told, Err(Error::SessionExpired { maybe_applied: true, .. }));
 }
 
 #[test]
@@ -319,7 +321,7 @@ fn a_reply_after_the_operation_has_ended_is_ignored() {
     let mut sim = ClientSim::new(12, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     sim.daemons[0].default_act = Act::Keep;
-    assert!(matches!(sim.call(put("a", "1"), 90), Err(Error::Unknown(_))));
+    assert_matches!(sim.call(put("a", "1"), 90), Err(Error::Unknown(_)));
     assert_eq!(sim.call(Operation::get("a"), 90), Err(Error::Timeout(Wait::Answer(GroupId(1)))));
     sim.daemons[0].default_act = Act::Serve;
     sim.release(0);
@@ -340,7 +342,7 @@ fn unsent_and_unanswered_operations_get_different_errors() {
     sim.cluster().map = map;
     assert_eq!(effect(sim.call(put("a", "1"), 5000)), Effect::Written);
     sim.daemons[0].default_act = Act::Ignore;
-    assert!(matches!(sim.call(Operation::get("a"), 1000), Err(Error::Timeout(_))));
+    assert_matches!(sim.call(Operation::get("a"), 1000), Err(Error::Timeout(_)));
 }
 
 #[test]
@@ -371,12 +373,9 @@ fn a_forked_history_is_reported_even_if_its_epochs_restart() {
         group.len += 1 << 40;
     }
     let refused = sim.call(put("a", "2"), 5000);
-    assert!(matches!(refused, Err(Error::HistoryForked { maybe_applied: false, .. })), "{refused:?}");
+    assert_matches!(refused, Err(Error::HistoryForked { maybe_applied: false, .. }));
     let told = sim.finish(lost);
-    assert!(
-        matches!(told, Err(Error::HistoryForked { history: HistoryId(1), maybe_applied: true, .. })),
-        "{told:?}"
-    );
+    assert_matches!(told, Err(Error::HistoryForked { history: HistoryId(1), maybe_applied: true, .. }));
     assert_eq!(value(sim.call(Operation::get("a"), 5000)), Some(Bytes::from("0")));
     assert_eq!(effect(sim.call(put("a", "3"), 5000)), Effect::Written);
 }

@@ -1,5 +1,7 @@
 //! How the client chooses a daemon, and fails over to another.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, SlotRange};
@@ -12,7 +14,7 @@ use crate::error::{Error, Usage};
 use crate::{AdminTarget, Answer, Operation};
 
 fn written(answer: Result<Answer, Error>) {
-    assert!(matches!(answer, Ok(Answer::Applied { effect: Effect::Written, .. })), "{answer:?}");
+    assert_matches!(answer, Ok(Answer::Applied { effect: Effect::Written, .. }));
 }
 
 #[test]
@@ -248,7 +250,7 @@ fn a_replaced_cluster_is_reported_and_never_receives_an_old_session() {
     sim.run(10);
     sim.replace_cluster(1);
     let told = sim.finish(op);
-    assert!(matches!(told, Err(Error::HistoryForked { maybe_applied: true, .. })), "{told:?}");
+    assert_matches!(told, Err(Error::HistoryForked { maybe_applied: true, .. }));
     written(sim.call(Operation::put("a", "3"), 5000));
     let commands: Vec<Command> = sim.daemons.iter().flat_map(super::fake::Daemon::commands).collect();
     assert_eq!(commands.len(), 2, "{commands:?}");
@@ -286,7 +288,7 @@ fn a_resolve_for_another_clusters_ticket_is_not_sent() {
     assert!(sim.call(Operation::put("a", "3"), 5000).is_err());
     (0..3).for_each(|n| written(sim.call(Operation::put("a", n.to_string()), 5000)));
     let told = sim.call(Operation::Resolve(ticket), 5000);
-    assert!(matches!(told, Err(Error::HistoryForked { maybe_applied: true, .. })), "{told:?}");
+    assert_matches!(told, Err(Error::HistoryForked { maybe_applied: true, .. }));
 }
 
 #[test]
@@ -302,7 +304,7 @@ fn queued_writes_never_use_an_old_session_in_another_cluster() {
     let (sent, waiting) = ops.split_at(window);
     for op in sent {
         let told = sim.finish(*op);
-        assert!(matches!(told, Err(Error::HistoryForked { maybe_applied: true, .. })), "{told:?}");
+        assert_matches!(told, Err(Error::HistoryForked { maybe_applied: true, .. }));
     }
     for op in waiting {
         written(sim.finish(*op));
@@ -352,7 +354,7 @@ fn consecutive_scan_pages_cover_the_whole_partition() {
     assert_eq!(keys, 20);
     let last = Slot(slots.last.0 - 1);
     let scan = Operation::Scan { slots: SlotRange { last, ..slots }, after: None, limit: 50 };
-    assert!(matches!(sim.call(scan, 5000), Err(Error::Usage(_))));
+    assert_matches!(sim.call(scan, 5000), Err(Error::Usage(_)));
 }
 
 #[test]
@@ -369,7 +371,7 @@ fn scanning_a_split_partition_fails_and_scanning_its_halves_succeeds() {
     let halves: Vec<SlotRange> = sim.client.map().unwrap().partitions.iter().map(Partition::slots).collect();
     assert_eq!(halves.len(), 2);
     for half in halves {
-        assert!(matches!(sim.call(scan(half), 5000), Ok(Answer::Page { .. })));
+        assert_matches!(sim.call(scan(half), 5000), Ok(Answer::Page { .. }));
     }
 }
 
@@ -386,7 +388,7 @@ fn admin_requests_reach_their_target_and_mutating_ones_are_never_resent() {
     let op =
         sim.client.submit(sim.now, Request::admin(target, AdminRequest::AbandonOldData), deadline).unwrap();
     let completion = sim.complete(op);
-    assert!(matches!(completion.outcome, Err(Error::Timeout(_))));
+    assert_matches!(completion.outcome, Err(Error::Timeout(_)));
     assert_eq!(completion.attempts, 1);
 }
 
@@ -401,7 +403,7 @@ fn a_maintenance_request_is_answered_like_an_admin_request_and_sent_once() {
     sim.daemons[1].script.push_back(Act::Ignore);
     let op = sim.client.submit(sim.now, Request::admin(target, request), deadline).unwrap();
     let completion = sim.complete(op);
-    assert!(matches!(completion.outcome, Err(Error::Timeout(_))));
+    assert_matches!(completion.outcome, Err(Error::Timeout(_)));
     assert_eq!(completion.attempts, 1);
 }
 
@@ -432,7 +434,7 @@ fn a_status_request_fails_over_to_a_daemon_that_answers() {
     sim.daemons[1].script.push_back(Act::Ignore);
     let op =
         sim.client.submit(sim.now, Request::admin(AdminTarget::Any, STATUS), sim.now + ms(4000)).unwrap();
-    assert!(matches!(sim.finish(op), Ok(Answer::Admin(_))));
+    assert_matches!(sim.finish(op), Ok(Answer::Admin(_)));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Addresses that lead to two clusters.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -66,7 +67,7 @@ fn an_established_client_reports_a_second_cluster_and_never_switches_to_it() {
     sim.run(3000);
     assert_eq!(sim.client.cluster_conflict().unwrap().clusters().len(), 2);
     sim.network.isolated = [sim.daemons[1].addr, sim.daemons[2].addr].into();
-    assert!(matches!(put(&mut sim), Err(Error::Unknown(_))));
+    assert_matches!(put(&mut sim), Err(Error::Unknown(_)));
     sim.network.heal();
     put(&mut sim).unwrap();
     assert!(sim.daemons[0].seen.is_empty());

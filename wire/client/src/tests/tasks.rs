@@ -1,5 +1,6 @@
 //! Tests of backups, listers, watchers and leases.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -169,7 +170,7 @@ fn an_empty_value_is_read_again_with_its_type() {
         answer(&mut watcher, &map, &events, 6);
         assert_eq!(watcher.poll_typed_event(), Ok(None));
         let (tag, request) = watcher.poll_request(&map, START).unwrap();
-        assert!(matches!(request, Request::Query(Query::ChangesTyped { from: LogIndex(5), .. })));
+        assert_matches!(request, Request::Query(Query::ChangesTyped { from: LogIndex(5), .. }));
         watcher.handle_outcome(tag, outcome, START);
         assert_eq!(watcher.poll_typed_event(), Ok(Some((event.clone(), kind))));
         assert_eq!((answer(&mut watcher, &map, &events, 6), watcher.poll_typed_event()), (1, Ok(None)));
@@ -329,9 +330,9 @@ fn a_lock_waiter_retries_when_its_watch_starts_and_when_the_lock_is_released_or_
     lock.0.handle_outcome(watch, changes(61, vec![released]), at(25));
     lock.0.handle_outcome(first, found("other", Some(2000)), at(30));
     lock.expect(30, "acquire", found("third", Some(500)));
-    assert!(matches!((lock.poll(40), lock.poll(539)), (Some((_, "watch")), None)));
+    assert_matches!((lock.poll(40), lock.poll(539)), (Some((_, "watch")), None));
     lock.expect(540, "acquire", applied(70));
-    assert!(matches!(lock.0.state(at(550)), LeaseState::Held { fencing_token: 70, .. }));
+    assert_matches!(lock.0.state(at(550)), LeaseState::Held { fencing_token: 70, .. });
 }
 
 #[test]

@@ -3,6 +3,8 @@
 mod forwarding;
 mod reasons;
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use haystack_fake::cluster::decode_call;
 use haystack_kit::scaled;
@@ -225,7 +227,7 @@ fn an_unanswered_execute_is_finished_and_keeps_its_decision_even_after_a_resolve
     assert_eq!(ticket.key, key(7));
     assert_eq!(verdict(sim.request(Request::Resolve(ticket.clone(), Form::Transaction), 500)), numbers(1, 2));
     let resolved = sim.call(Operation::Resolve(ticket), 500);
-    assert!(matches!(resolved, Ok(Answer::Applied { effect: Effect::Written, .. })));
+    assert_matches!(resolved, Ok(Answer::Applied { effect: Effect::Written, .. }));
     assert!(sim.keeps_first_decision(2, 6));
     assert_eq!((sim.locks(), sim.stored(0)), (0, Some("1".into())));
 }
@@ -235,7 +237,7 @@ fn locks_are_freed_in_the_background_after_an_unknown_outcome() {
     for (act, stored) in [(Act::ServeSilently, Some(Bytes::from("1"))), (Act::Keep, None)] {
         let mut sim = ClientSim::ready(2);
         sim.on("execute", act);
-        assert!(matches!(sim.request(increment(&[0, 7]), 50), Err(Error::Unknown(_))));
+        assert_matches!(sim.request(increment(&[0, 7]), 50), Err(Error::Unknown(_)));
         sim.run(10);
         assert_eq!((sim.locks(), sim.client.closing(), sim.client.outstanding()), (0, 0, 0));
         sim.release(0);
@@ -274,7 +276,7 @@ fn all_prepares_are_sent_at_once_unless_they_fetch_values() {
         assert_eq!(sim.calls().len(), at_once);
         sim.heal();
         sim.release(0);
-        assert!(matches!(verdict(sim.end(op)), Verdict::Then(_)));
+        assert_matches!(verdict(sim.end(op)), Verdict::Then(_));
         assert_eq!((sim.calls().len(), sim.locks()), (63 + 1 + 63, 0));
     }
 }
@@ -447,7 +449,7 @@ fn a_transaction_aborts_if_a_participant_starts_a_new_history_before_execute() {
     sim.cluster().record();
     sim.stored(0);
     sim.heal();
-    assert!(matches!(sim.end(op), Err(Error::HistoryForked { maybe_applied: false, .. })));
+    assert_matches!(sim.end(op), Err(Error::HistoryForked { maybe_applied: false, .. }));
     sim.run(50);
     assert_eq!((sim.locks(), sim.stored(7)), (0, None));
 }
@@ -483,9 +485,9 @@ fn a_large_commit_aborts_if_a_partition_starts_a_new_history_before_the_decision
         sim.cluster().record();
         sim.stored(2 * forked as u16);
         sim.release_as(0, &staged);
-        assert!(matches!(sim.end(op), Err(Error::HistoryForked { maybe_applied: false, .. })));
+        assert_matches!(sim.end(op), Err(Error::HistoryForked { maybe_applied: false, .. }));
         sim.run(50);
-        assert!(matches!(sim.daemons[0].seen.iter().rev().find_map(call), Some(LargeCall::Abort { .. })));
+        assert_matches!(sim.daemons[0].seen.iter().rev().find_map(call), Some(LargeCall::Abort { .. }));
     }
 }
 
@@ -510,7 +512,7 @@ fn a_large_commit_that_begins_with_an_outdated_map_starts_again_in_the_new_histo
     sim.cluster().record();
     let transaction = Transaction::single(key(0), Action::Delete);
     let op = sim.begin(Request::Large(Box::new(LargeCommit { transaction, ..LargeCommit::default() })), 5000);
-    assert!(matches!(sim.end(op), Ok(Answer::Executed { verdict: Verdict::Then(_), .. })));
+    assert_matches!(sim.end(op), Ok(Answer::Executed { verdict: Verdict::Then(_), .. }));
 }
 
 #[test]
@@ -541,7 +543,7 @@ fn contending_transactions_apply_once_each_through_loss_and_splits() {
                 sim.split(1 + round / 20, 3 + round / 20);
             }
         }
-        ops.into_iter().for_each(|op| assert!(matches!(verdict(sim.end(op)), Verdict::Then(_))));
+        ops.into_iter().for_each(|op| assert_matches!(verdict(sim.end(op)), Verdict::Then(_)));
         for (eighth, count) in (0..).zip(expected) {
             let stored = value(sim.call(Operation::get(key(eighth)), 10_000));
             assert_eq!(stored, Some(count.to_string().into()), "seed {seed}");
@@ -561,9 +563,7 @@ fn a_plain_write_can_be_resolved_as_a_transaction() {
     };
     sim.daemons[0].default_act = Act::Serve;
     let resolved = verdict(sim.request(Request::Resolve(ticket, Form::Transaction), 1000));
-    assert!(
-        matches!(&resolved, Verdict::Then(results) if matches!(results[..], [OpResult::Done { previous: Some(_) }]))
-    );
+    assert_matches!(&resolved, Verdict::Then(results) if matches!(results[..], [OpResult::Done { previous: Some(_) }]));
 }
 
 #[test]

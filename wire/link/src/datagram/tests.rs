@@ -1,5 +1,7 @@
 //! Golden bytes, round trips and invalid input for datagram headers and parameters.
 
+use std::assert_matches;
+
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -194,7 +196,7 @@ fn duplicate_or_wrong_length_parameters_are_rejected() {
         [(VERSIONS_TYPE, 2), (FEATURES_TYPE, 8), (RANDOM_TYPE, 16), (5, 16), (0x8006, 8), (LEVELS_TYPE, 8)];
     for (kind, len) in lengths {
         assert!(Parameters::decode(&of(kind, len)).is_ok());
-        assert!(matches!(Parameters::decode(&of(kind, len - 1)), Err(DecodeError::Truncated(_))));
+        assert_matches!(Parameters::decode(&of(kind, len - 1)), Err(DecodeError::Truncated(_)));
         assert_eq!(Parameters::decode(&of(kind, len + 1)), Err(DecodeError::Trailing("parameter")));
         let twice = of(kind, len).repeat(2);
         assert_eq!(Parameters::decode(&twice), Err(DecodeError::Invalid("repeated parameter")));

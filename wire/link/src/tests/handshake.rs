@@ -1,5 +1,7 @@
 //! Link establishment, resumption and termination.
 
+use std::assert_matches;
+
 use haystack_base::ids::Boot;
 
 use super::super::*;
@@ -160,9 +162,7 @@ fn a_new_process_at_an_old_address_gets_a_link_of_its_own() {
         sim.hosts[0].endpoint.gone(old);
         sim.flush();
         let down = sim.hosts[0].events.last().unwrap();
-        assert!(
-            matches!(down, LinkEvent::Down { link, unacked: 1, reason: DownReason::Gone, .. } if *link == old)
-        );
+        assert_matches!(down, LinkEvent::Down { link, unacked: 1, reason: DownReason::Gone, .. } if *link == old);
         assert_eq!(
             sim.hosts[0].endpoint.send(sim.now, old, Class::Client, message(1, 1)),
             Err(SendError::Gone)
@@ -241,7 +241,7 @@ fn idle_client_link_ends_and_is_redialled() {
     sim.connect(1, 0);
     sim.run_until(SECOND, "up", |sim| sim.link(0, 1).is_some());
     let LinkEvent::Up { role, .. } = sim.hosts[0].events[0] else { panic!("no Up") };
-    assert!(matches!(role, Role::Client(rights) if rights == Rights::ALL));
+    assert_matches!(role, Role::Client(rights) if rights == Rights::ALL);
     sim.run(299 * SECOND);
     assert_eq!(sim.stats(0).links, 1);
     sim.run(3 * SECOND);
@@ -277,7 +277,7 @@ fn session_is_replaced_after_a_lost_close_frame_and_both_ends_report_down() {
         sim.run(3 * SECOND);
         assert_eq!(sim.hosts[1].downs(DownReason::Replaced), 1);
         let down = sim.hosts[1].events[1].clone();
-        assert!(matches!(down, LinkEvent::Down { unacked: 1, .. }), "{down:?}");
+        assert_matches!(down, LinkEvent::Down { unacked: 1, .. });
         sim.send(1, 0, Class::Client, 50).unwrap();
         sim.run(SECOND);
         assert_eq!(sim.checker.deliveries, 2);

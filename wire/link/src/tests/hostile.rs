@@ -1,5 +1,6 @@
 //! Forged, replayed and foreign datagrams are counted, have no effect and are never amplified.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 
 use haystack_base::ids::{Boot, LinkEnd, NodeId};
@@ -349,7 +350,7 @@ fn unsupported_version_gets_version_negotiation() {
     // An overlapping range yields the common version.
     let wide = stranger.hello(None, Versions { min: 1, max: 9 });
     let answers = stranger.deliver(&mut sim, &wide);
-    assert!(matches!(peek(&answers[0]), Ok(Peeked::Long { version: VERSION, .. })));
+    assert_matches!(peek(&answers[0]), Ok(Peeked::Long { version: VERSION, .. }));
 }
 
 #[test]

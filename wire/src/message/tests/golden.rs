@@ -23,6 +23,7 @@ mod sites;
 mod splitting;
 mod storage;
 
+use core::assert_matches;
 use core::net::SocketAddr;
 
 use bytes::Bytes;
@@ -123,7 +124,7 @@ where
     }
     let mut next = bytes[0].clone();
     next[at] = last + 1;
-    assert!(matches!(read::<T>(&Bytes::from(next)), Err(crate::codec::DecodeError::Invalid(_))));
+    assert_matches!(read::<T>(&Bytes::from(next)), Err(crate::codec::DecodeError::Invalid(_)));
 }
 
 pub(super) fn accept(entries: Vec<Entry>) -> PeerMessage {

@@ -1,5 +1,6 @@
 //! Directed tests of replication rules 6 to 10.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +24,7 @@ fn rule_6_follower_sends_one_cumulative_ack_per_flush() {
         solo.core.handle_message(solo.now, from, accept(one, &log[..=index], index, 0));
     }
     let said = solo.say();
-    assert!(matches!(said[..], [(_, Message::Accepted { len, .. })] if len == at(4)));
+    assert_matches!(said[..], [(_, Message::Accepted { len, .. })] if len == at(4));
     assert!(solo.say().is_empty(), "an idle flush sends nothing");
 }
 

@@ -1,5 +1,6 @@
 //! Tests of batching, flow control, loss repair, compaction and snapshots.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -54,7 +55,7 @@ fn leader_decides_immediately_on_majority_ack() {
     solo.propose(&[1]);
     solo.core.handle_message(solo.now, id(2), accepted(MINE, 1));
     assert_eq!(solo.core.decided(), at(1), "deciding needs no flush or timer");
-    assert!(matches!(solo.core.poll_output(), Some(Output::Decided { upto }) if upto == at(1)));
+    assert_matches!(solo.core.poll_output(), Some(Output::Decided { upto }) if upto == at(1));
 }
 
 #[test]
@@ -153,7 +154,7 @@ fn follower_resends_ack_only_after_drop_on_link_to_leader() {
     assert!(solo.say().is_empty());
     solo.core.dropped(solo.now, id(1));
     let said = solo.say();
-    assert!(matches!(&said[..], [(to, Message::Accepted { len, .. })] if to == &[1] && *len == at(2)));
+    assert_matches!(&said[..], [(to, Message::Accepted { len, .. })] if to == &[1] && *len == at(2));
 }
 
 #[test]
@@ -185,7 +186,7 @@ fn follower_reports_gap_or_resends_promise_after_two_heartbeats_without_progress
     let one = ballot(1, 1);
     assert!(solo.observe(1, one, one, 4).is_empty(), "the entries may still be in flight");
     let said = solo.observe(1, one, one, 4);
-    assert!(matches!(said[..], [(_, Message::Accepted { missing: Some(missing), .. })] if missing == at(2)));
+    assert_matches!(said[..], [(_, Message::Accepted { missing: Some(missing), .. })] if missing == at(2));
     solo.hear(2, prepare(ballot(2, 2)));
     assert!(solo.observe(2, ballot(2, 2), one, 0).is_empty());
     let said = solo.observe(2, ballot(2, 2), one, 0);
@@ -199,7 +200,7 @@ fn leader_probes_follower_at_once_when_full_link_becomes_writable() {
     solo.hear(1, accepted(MINE, 2));
     solo.core.dropped(solo.now, id(2));
     let said = solo.say();
-    assert!(matches!(&said[..], [(to, Message::Accept { .. })] if to == &[2]));
+    assert_matches!(&said[..], [(to, Message::Accept { .. })] if to == &[2]);
 }
 
 #[test]
@@ -338,7 +339,7 @@ fn a_snapshot_that_the_state_machine_dropped_is_replaced_by_another() {
     let newer = SnapshotId { index: at(4), digest: 7, chain: solo.core.chain(at(4)).unwrap() };
     solo.core.snapshot_frozen(solo.now, newer);
     let said = solo.say();
-    assert!(matches!(&said[..], [(_, Message::Sync { snapshot: Some(offered), .. })] if *offered == newer));
+    assert_matches!(&said[..], [(_, Message::Sync { snapshot: Some(offered), .. })] if *offered == newer);
 }
 
 #[test]
@@ -362,10 +363,8 @@ fn second_lagging_follower_shares_snapshot_in_transfer() {
     solo.other.clear();
     decide(&mut solo, &[4]);
     let said = solo.hear(4, promise(MINE, Ballot::default(), 0, 0));
-    assert!(
-        matches!(&said[..], [(_, Message::Sync { snapshot: Some(same), .. })] if *same == id),
-        "both followers get the same snapshot"
-    );
+    assert_matches!(&said[..], [(_, Message::Sync { snapshot: Some(same), .. })] if *same == id,
+        "both followers get the same snapshot");
     assert!(solo.other.is_empty());
 }
 

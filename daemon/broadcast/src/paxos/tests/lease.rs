@@ -1,5 +1,6 @@
 //! The follower's side of read leases.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use haystack_wire::message::broadcast::BroadcastMessage as Message;
@@ -38,7 +39,7 @@ fn replica_does_not_campaign_during_granted_lease() {
     assert!(solo.lead(5).is_empty());
     assert_eq!(solo.core.role(), Role::Follower { leader: ballot(1, 1) });
     solo.wait(LENGTH);
-    assert!(matches!(&solo.lead(5)[..], [(_, Message::Prepare { .. })]));
+    assert_matches!(&solo.lead(5)[..], [(_, Message::Prepare { .. })]);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Directed tests of replication rules 1 to 5.
 
+use std::assert_matches;
+
 use haystack_wire::ids::Ballot;
 use haystack_wire::message::broadcast::BroadcastMessage as Message;
 
@@ -41,7 +43,7 @@ fn rule_1_late_prepare_or_promise_resets_no_state() {
     let mut solo = Solo::follower(3, &[10, 11]);
     assert_eq!(solo.hear(1, prepare(ballot(1, 1))).len(), 1);
     let said = solo.hear(1, prepare(ballot(1, 1)));
-    assert!(matches!(&said[..], [(to, Message::Accepted { len, .. })] if to == &[1] && *len == at(2)));
+    assert_matches!(&said[..], [(to, Message::Accepted { len, .. })] if to == &[1] && *len == at(2));
     let mut leader = Solo::leader(3, 1, Limits::default());
     leader.propose(&[1, 2]);
     leader.hear(1, accepted(ballot(1, 0), 2));
@@ -210,8 +212,8 @@ fn rule_4_sync_is_applied_atomically() {
     assert_eq!(solo.core.chain(at(3)), Some(chain_of(&[1, 2, 3])));
     solo.hear(2, sync(two, &log, 0, 1, 3));
     let said = solo.hear(2, sync(two, &log, 0, 3, 5));
-    assert!(matches!(said[..], [(_, Message::Accepted { ballot, len, missing: None, .. })]
-        if ballot == two && len == at(5)));
+    assert_matches!(said[..], [(_, Message::Accepted { ballot, len, missing: None, .. })]
+        if ballot == two && len == at(5));
     assert_eq!((solo.core.accepted_round(), solo.core.chain(at(5))), (two, Some(chain_of(&log))));
 }
 
@@ -247,7 +249,7 @@ fn rule_4_sync_in_current_round_never_truncates() {
     let mut solo = Solo::follower(3, &log);
     for (base, first, last) in [(0, 0, 2), (1, 1, 1), (0, 0, 4), (2, 3, 4)] {
         let said = solo.hear(1, sync(one, &log, base, first, last));
-        assert!(matches!(said[..], [(_, Message::Accepted { len, .. })] if len == at(4)));
+        assert_matches!(said[..], [(_, Message::Accepted { len, .. })] if len == at(4));
     }
     let (_, message) = sync_on_snapshot(one, &log, 3);
     solo.hear(1, message);
@@ -280,7 +282,7 @@ fn rule_4_new_promise_drops_staged_entries_but_keeps_snapshot() {
     );
     let (_, message) = sync_on_snapshot(ballot(3, 1), &log, 4);
     let said = solo.hear(1, message);
-    assert!(matches!(said[..], [(_, Message::Accepted { len, .. })] if len == at(6)));
+    assert_matches!(said[..], [(_, Message::Accepted { len, .. })] if len == at(6));
     assert!(solo.other.contains(&Output::Install { snapshot: id }));
     assert!(solo.other.iter().all(|output| !matches!(output, Output::Fetch { .. })), "no second fetch");
     assert_eq!((solo.core.applied(), solo.core.decided(), solo.core.compacted()), (at(4), at(4), at(4)));
@@ -384,7 +386,7 @@ fn rule_5_overlapping_accept_never_truncates() {
     let mut solo = Solo::follower(3, &log);
     for (first, last) in [(0, 2), (1, 4), (3, 4), (0, 0)] {
         let said = solo.hear(1, accept(one, &log[..last], first, 0));
-        assert!(matches!(said[..], [(_, Message::Accepted { len, missing: None, .. })] if len == at(4)));
+        assert_matches!(said[..], [(_, Message::Accepted { len, missing: None, .. })] if len == at(4));
     }
     assert_eq!(solo.core.chain(at(4)), Some(chain_of(&log)));
 }

@@ -1,5 +1,6 @@
 //! Retransmission and leader progress with slow links and large entries.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use haystack_wire::ids::Ballot;
@@ -162,10 +163,10 @@ fn late_reply_from_stalled_source_completes_adoption() {
     let mine = ballot(9, 0);
     assert_eq!(sent_to(1, &solo.hear(1, promise(mine, ballot(2, 2), 1, 0))), [0], "a Pull is sent");
     solo.wait(Limits::default().stall);
-    assert!(matches!(solo.core.role(), Role::Leader { ready: false, .. }));
+    assert_matches!(solo.core.role(), Role::Leader { ready: false, .. });
     let entries = [entry(1)].into_iter().collect();
     let chain = crate::digest::EMPTY;
     solo.hear(1, Message::PullReply { ballot: mine, from: at(0), snapshot: None, chain, entries });
     assert_eq!(solo.core.len(), at(1));
-    assert!(matches!(solo.core.role(), Role::Leader { ready: true, .. }), "no new campaign is needed");
+    assert_matches!(solo.core.role(), Role::Leader { ready: true, .. }, "no new campaign is needed");
 }

@@ -1,5 +1,7 @@
 //! What geospatial searches read, and the results that no Valkey can confirm.
 
+use std::assert_matches;
+
 use super::*;
 use crate::buffer::Meter;
 
@@ -32,12 +34,12 @@ fn a_search_reads_only_its_cells_and_stays_within_the_limits() {
     }
     for command in ["georadius g 5 2 900 km count 1", "georadius g 5 2 20 km store d"] {
         let (replies, cost) = server.run(&[command.to_owned()]);
-        assert!(matches!(&replies[0], Reply::Refused(error) if error.limit == Limit::Elements), "{command}");
+        assert_matches!(&replies[0], Reply::Refused(error) if error.limit == Limit::Elements, "{command}");
         assert!(cost.read < 200 && cost.written == 0, "{command}: {cost:?}");
     }
     server.limits = Limits::SMALL;
     let vertices = " 0 0 9 0 9 4".repeat(2000);
-    assert!(matches!(server.ask(&format!("geosearch g bypolygon 6000{vertices}")), Reply::Refused(_)));
+    assert_matches!(server.ask(&format!("geosearch g bypolygon 6000{vertices}")), Reply::Refused(_));
     server.meter = Meter::new(100 << 10);
     let (replies, cost) = server.run(&["georadius g 5 2 900 km".to_owned()]);
     assert!(matches!(replies[..], [Reply::Refused(_)]) && cost.read < 20, "{cost:?}");

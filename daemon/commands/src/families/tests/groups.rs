@@ -1,5 +1,7 @@
 //! Consumer groups on write buffers.
 
+use std::assert_matches;
+
 use haystack_kit::scaled;
 use haystack_wire::layout::stream::groups::{NAME_BYTES_MAX, Record};
 
@@ -116,14 +118,11 @@ fn a_long_name_is_refused_where_it_would_be_stored_and_otherwise_not_found() {
     let mut server = delivered(1);
     let name = "n".repeat(NAME_BYTES_MAX);
     assert_eq!(server.ask(&format!("xgroup create x {name} 0")), OK);
-    assert!(matches!(
-        server.ask(&format!("xreadgroup group {name} {name} streams x >")),
-        Reply::NestedMap(_)
-    ));
+    assert_matches!(server.ask(&format!("xreadgroup group {name} {name} streams x >")), Reply::NestedMap(_));
     let before = server.clone();
     for command in ["xgroup create x # 0", "xreadgroup group G0 # streams x >", "xclaim x G0 # 0 0-1"] {
         let reply = server.ask(&command.replace('#', &name.repeat(3)));
-        assert!(matches!(reply, Reply::Refused(error) if error.limit == Limit::NameSize), "{command}");
+        assert_matches!(reply, Reply::Refused(error) if error.limit == Limit::NameSize, "{command}");
     }
     for command in ["xack x # 0-1", "xgroup destroy x #", "xgroup delconsumer x G0 #"] {
         assert_eq!(server.ask(&command.replace('#', &name.repeat(3))), Reply::Integer(0), "{command}");

@@ -1,5 +1,7 @@
 //! The memory that commands count, and their reads of many names.
 
+use std::assert_matches;
+
 use super::filled;
 use crate::buffer::Meter;
 use crate::limits::{Limits, SCRIPT_TIMEOUT};
@@ -23,7 +25,7 @@ fn a_command_that_lacks_memory_stops_before_it_reads_the_rows() {
         "setbit t 8000000 1",
     ] {
         let (replies, cost) = server.run(&[command.to_owned()]);
-        assert!(matches!(replies[..], [Reply::Refused(_)]), "{command}");
+        assert_matches!(replies[..], [Reply::Refused(_)], "{command}");
         assert_eq!(cost.read, 0, "{command}");
     }
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use haystack_wire::ids::{HistoryId, Slot, ViewId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::plan::{Purpose, Settings};
@@ -107,7 +109,7 @@ fn reported_view_is_recorded_unless_outdated() {
     assert!(open(&mut machine, 1, &[1, 4, 5]).is_ok());
     let late = report(&machine, GROUP, 3, &[2, 3]);
     let effect = machine.execute(&DirectoryCommand::Record(late).to_bytes());
-    assert!(matches!(effect.news[..], [News::Aborted(_)]), "{effect:?}");
+    assert_matches!(effect.news[..], [News::Aborted(_)], "{effect:?}");
     assert_eq!(replicas(&machine, GROUP), [2, 3]);
     let own = report(&machine, GroupId::DIRECTORY, 1, &[3, 4, 5]);
     assert!(apply(&mut machine, DirectoryCommand::Record(own.clone())));

@@ -1,5 +1,6 @@
 //! Under crashes, loss and reordering, a bootstrap never forms two clusters, and forms one once the faults end.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 
@@ -211,7 +212,7 @@ fn node_outside_the_founders_bootstraps_only_once_its_address_is_among_them() {
     assert_eq!(outsider.phase, Phase::Seeking);
     assert!(outsider.waits_for().contains("10.0.0.2:7400, is not among the founders"));
     assert!(outsider.set_founders(Instant::ZERO + TIMEOUT, &[other]));
-    assert!(matches!(outsider.phase, Phase::Member { .. }));
+    assert_matches!(outsider.phase, Phase::Member { .. });
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Splits: a majority of the new group must have its state before the parent group changes again.
 
+use std::assert_matches;
+
 use haystack_wire::ids::ClusterId;
 use haystack_wire::message::directory::{GroupView, Partition};
 use haystack_wire::message::plan::{PlanId, Settings};
@@ -231,7 +233,7 @@ fn leader_accepts_writes_after_forced_recovery_during_a_snapshot_transfer() {
     let mut alone = Alone { group: one, now: three.now, sink: Sink::new(), history };
     alone.pass(Duration::from_secs(3));
     let session = alone.open();
-    assert!(matches!(alone.put(session, 1), Outcome::Applied { .. }));
+    assert_matches!(alone.put(session, 1), Outcome::Applied { .. });
 }
 
 #[test]

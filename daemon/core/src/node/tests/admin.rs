@@ -1,5 +1,7 @@
 //! Admin requests: any node accepts them, and replies once they are decided.
 
+use std::assert_matches;
+
 use haystack_wire::ids::NetworkId;
 use haystack_wire::message::plan::{Order, Plans, Purpose, Settings};
 use haystack_wire::message::{ClientMessage, ServerMessage};
@@ -98,10 +100,10 @@ fn any_node_accepts_admin_requests_and_replies_once_decided() {
     for at in [coordinator, (coordinator + 1) % 4] {
         let settings = Settings { max_concurrent_repairs: 2 + at as u32, ..Settings::default() };
         let told = sim.ask(at, order(Order::Set(settings)));
-        assert!(matches!(told, AdminReply::Done(_)), "{told:?}");
+        assert_matches!(told, AdminReply::Done(_));
         assert_eq!(sim.node(coordinator).map().unwrap().settings, settings, "applied before the reply");
         let told = sim.ask(at, order(Order::Set(settings)));
-        assert!(matches!(told, AdminReply::Refused(_)), "{told:?}");
+        assert_matches!(told, AdminReply::Refused(_));
         sim.pass(Duration::from_secs(2));
         assert_eq!(sim.ask(3, AdminRequest::Settings), AdminReply::Settings(settings));
     }
@@ -131,15 +133,15 @@ fn concurrent_drain_requests_are_refused_if_duplicate_or_too_few_nodes_would_rem
     let told = sim.ask_all(sim.coordinator_at(), vec![drain(1), drain(2), drain(1)]);
     let done = told.iter().filter(|reply| matches!(reply, AdminReply::Done(_))).count();
     assert_eq!(done, 1, "three must stay for three replicas: {told:?}");
-    assert!(matches!(&told[1], AdminReply::Refused(why) if why.contains("add a node")), "{told:?}");
-    assert!(matches!(&told[2], AdminReply::Refused(why) if why.contains("already")), "{told:?}");
+    assert_matches!(&told[1], AdminReply::Refused(why) if why.contains("add a node"), "{told:?}");
+    assert_matches!(&told[2], AdminReply::Refused(why) if why.contains("already"), "{told:?}");
 }
 
 #[test]
 fn refusal_without_a_coordinator_names_the_missing_nodes() {
     let mut sim = NodeSim::new(3);
     let told = sim.ask(0, AdminRequest::Plans);
-    assert!(matches!(&told, AdminReply::Refused(why) if why.contains("no partition map")), "{told:?}");
+    assert_matches!(&told, AdminReply::Refused(why) if why.contains("no partition map"));
     sim.pass(Duration::from_secs(3));
     sim.nodes[1] = None;
     sim.nodes[2] = None;
@@ -189,7 +191,7 @@ fn drain_moves_replicas_off_the_node_and_reports_its_plans_and_events() {
     sim.pass(Duration::from_secs(3));
     let node = NodeId([1; 16]);
     let told = sim.ask(1, order(Order::Drain { node }));
-    assert!(matches!(&told, AdminReply::Done(what) if what.contains("n0")), "{told:?}");
+    assert_matches!(&told, AdminReply::Done(what) if what.contains("n0"));
     let mut seen = 0;
     let start = sim.now;
     let names = |sim: &NodeSim| {

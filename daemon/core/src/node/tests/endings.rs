@@ -1,5 +1,7 @@
 //! Withdrawn bootstrap grants, badly timed exits, and address changes.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -16,7 +18,7 @@ fn node_that_withdrew_its_bootstrap_grant_does_not_vote_and_reports_why() {
     assert_eq!(sim.node(0).standing(), Standing::Member);
     let now = sim.now;
     let told = sim.nodes[2].as_mut().unwrap().admin(now, &AdminRequest::AbandonOldData).unwrap();
-    assert!(matches!(told, AdminReply::Done(_)), "{told:?}");
+    assert_matches!(told, AdminReply::Done(_));
     sim.network.heal();
     sim.pass(Duration::from_secs(20));
     assert_eq!(sim.node(2).standing(), Standing::Standby);

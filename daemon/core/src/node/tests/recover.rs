@@ -1,5 +1,7 @@
 //! Forced recovery after the loss of a majority.
 
+use std::assert_matches;
+
 use haystack_wire::ids::ViewId;
 use haystack_wire::message::plan::{Order, PlanId, Settings};
 use haystack_wire::message::view::{Change, ViewMessage};
@@ -79,9 +81,9 @@ fn recovery_without_any_replica_starts_empty_and_warns() {
     // Recover the directory first, since the crashed nodes may have been a majority of its replicas too.
     sim.recover(at, 0);
     let reply = sim.recover(at, 1);
-    assert!(matches!(&reply, AdminReply::Done(told) if told.contains("EMPTY")), "{reply:?}");
+    assert_matches!(&reply, AdminReply::Done(told) if told.contains("EMPTY"));
     let again = sim.recover(at, 1);
-    assert!(matches!(&again, AdminReply::Refused(told) if told.contains("nothing is lost")), "{again:?}");
+    assert_matches!(&again, AdminReply::Refused(told) if told.contains("nothing is lost"));
     sim.pass(Duration::from_secs(3));
     let group = sim.node(at).worker.group(GroupId(1)).unwrap();
     assert!(group.leads() && group.history() > HistoryId(0));
@@ -182,7 +184,7 @@ fn replica_that_missed_a_split_recovers_both_partitions() {
     sim.cut_off(at, false);
     sim.pass(Duration::from_secs(4));
     assert_eq!(sim.node(at).map().unwrap().partitions.len(), 2, "the node's map has the split");
-    assert!(matches!(sim.recover(at, 1), AdminReply::Done(_)));
+    assert_matches!(sim.recover(at, 1), AdminReply::Done(_));
     sim.pass(Duration::from_secs(3));
     assert_leads_both_halves(sim.node(at));
 }
@@ -191,7 +193,7 @@ fn replica_that_missed_a_split_recovers_both_partitions() {
 fn replica_that_learns_of_a_split_after_its_recovery_recovers_both_partitions() {
     let (mut sim, at) = lose_all_replicas_that_have_split();
     assert_eq!(sim.node(at).map().unwrap().partitions.len(), 1, "the node's map lacks the split");
-    assert!(matches!(sim.recover(at, 1), AdminReply::Done(_)));
+    assert_matches!(sim.recover(at, 1), AdminReply::Done(_));
     sim.cut_off(at, false);
     sim.pass(Duration::from_secs(20));
     assert_leads_both_halves(sim.node(at));
@@ -200,7 +202,7 @@ fn replica_that_learns_of_a_split_after_its_recovery_recovers_both_partitions() 
 #[test]
 fn repeated_recovery_spares_a_healthy_half_that_is_not_reachable_yet() {
     let (mut sim, at, others) = split_without_one_replica();
-    assert!(matches!(sim.recover(at, 1), AdminReply::Done(_)));
+    assert_matches!(sim.recover(at, 1), AdminReply::Done(_));
     let is_cut = |from, to| from == at && others.contains(&to);
     sim.network.connect(sim.nodes.len(), |from, to| !is_cut(from, to) && !is_cut(to, from));
     let map = PartitionMap::clone(sim.node(others[0]).map().unwrap());
@@ -304,7 +306,5 @@ fn recovery_finds_a_replica_in_a_view_that_the_map_lacks() {
     let left: Vec<NodeId> =
         told.replicas.iter().filter(|replica| replica.report.is_some()).map(|replica| replica.node).collect();
     assert_eq!(left, [sim.node(comes).id()]);
-    assert!(
-        matches!(sim.recover(comes, 1), AdminReply::Done(told) if told.contains("from its local replica"))
-    );
+    assert_matches!(sim.recover(comes, 1), AdminReply::Done(told) if told.contains("from its local replica"));
 }

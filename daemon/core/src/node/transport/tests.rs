@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use haystack_wire::ids::{Ballot, Boot, LogIndex, ViewId};
 use haystack_wire::message::election::{HEARTBEAT_MAX, Heartbeat, HeartbeatAck, HeartbeatBody};
 use haystack_wire::message::membership::{Beacon, GossipBody};
@@ -88,12 +90,12 @@ fn decided_messages_are_sent_unreliably_and_election_messages_overtake_queued_en
         std::iter::from_fn(|| peer.endpoint.poll_event()).collect::<Vec<_>>()
     };
     let events = received(&mut local, BroadcastMessage::Decided { ballot: BALLOT, decided: LogIndex(3) });
-    assert!(matches!(events[..], [LinkEvent::Datagram { .. }]), "{events:?}");
+    assert_matches!(events[..], [LinkEvent::Datagram { .. }], "{events:?}");
     let events = received(&mut local, BroadcastMessage::Nack { promised: BALLOT });
-    assert!(matches!(events[..], [LinkEvent::Deliver { .. }]), "{events:?}");
+    assert_matches!(events[..], [LinkEvent::Deliver { .. }], "{events:?}");
     local.endpoint.send(NOW, link, Class::Broadcast, vec![0; BYPASS_BYTES].into()).unwrap();
     let events = received(&mut local, BroadcastMessage::Nack { promised: BALLOT });
-    assert!(matches!(events[..], [LinkEvent::Datagram { .. }, ..]), "{events:?}");
+    assert_matches!(events[..], [LinkEvent::Datagram { .. }, ..], "{events:?}");
 }
 
 #[test]
@@ -143,7 +145,7 @@ fn read_rounds_share_leader_check_messages_up_to_the_limit() {
 #[test]
 fn read_rounds_use_heartbeats_for_lease_requests() {
     let messages = read_rounds(500, 3);
-    assert!(matches!(&messages[..], [PeerMessage::Heartbeats(all)] if all.len() == 3), "{messages:?}");
+    assert_matches!(&messages[..], [PeerMessage::Heartbeats(all)] if all.len() == 3, "{messages:?}");
 }
 
 /// A transport whose full link has refused a message.

@@ -1,5 +1,7 @@
 //! Settings from environment variables.
 
+use std::assert_matches;
+
 use super::*;
 
 fn source(variables: &[(&str, &str)]) -> Source {
@@ -109,7 +111,7 @@ fn variables_of_kubernetes_services_and_other_programs_are_no_errors() {
 #[test]
 fn a_quoted_password_is_warned_of() {
     let warnings = load(&[ALONE, ("RESP_PASSWORD", "\"hunter2\"")], "").unwrap().warnings;
-    assert!(matches!(&warnings[..], [one] if one.contains("RESP_PASSWORD") && !one.contains("hunter2")));
+    assert_matches!(&warnings[..], [one] if one.contains("RESP_PASSWORD") && !one.contains("hunter2"));
 }
 
 #[test]

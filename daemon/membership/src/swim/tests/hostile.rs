@@ -1,5 +1,6 @@
 //! Forged, malformed and unsolicited gossip.
 
+use core::assert_matches;
 use core::net::SocketAddr;
 
 use bytes::Bytes;
@@ -240,9 +241,7 @@ fn joiner_without_a_cluster_gets_the_cluster_id_but_is_not_added_as_a_member() {
     let join = Gossip { cluster: None, ..from(member.node, body, vec![Update::Member(member.clone())]) };
     sim.nodes[0].swim.handle(sim.now, addr(50), join);
     let answer = sim.nodes[0].swim.poll_output();
-    assert!(
-        matches!(answer, Some(Output::Send { to, gossip, .. }) if to == addr(50) && gossip.cluster == Some(CLUSTER))
-    );
+    assert_matches!(answer, Some(Output::Send { to, gossip, .. }) if to == addr(50) && gossip.cluster == Some(CLUSTER));
     assert!(sim.nodes[0].swim.get(member.node).is_none());
 }
 

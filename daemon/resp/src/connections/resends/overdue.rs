@@ -257,6 +257,7 @@ fn alike(new: Key) -> RangeInclusive<Key> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::net::Ipv4Addr;
 
     use super::*;
@@ -325,9 +326,9 @@ mod tests {
             for at in [0, len / 2, len - 1] {
                 let mut other = first.clone();
                 other[at] = 2;
-                assert!(matches!(compare(&mut listed_as(&first, is_lone), &other, 4, 2), Match::None));
+                assert_matches!(compare(&mut listed_as(&first, is_lone), &other, 4, 2), Match::None);
                 other.push(1);
-                assert!(matches!(compare(&mut listed_as(&first, is_lone), &other, 4, 2), Match::None));
+                assert_matches!(compare(&mut listed_as(&first, is_lone), &other, 4, 2), Match::None);
             }
         }
     }
@@ -335,8 +336,8 @@ mod tests {
     #[test]
     fn only_a_pipeline_of_several_commands_is_compared_in_parts() {
         let bytes = [1; 9000];
-        assert!(matches!(compare(&mut listed(&bytes), &bytes[..1400], 4, 2), Match::Undecided));
-        assert!(matches!(compare(&mut listed_as(&bytes, true), &bytes[..1400], 4, 2), Match::None));
+        assert_matches!(compare(&mut listed(&bytes), &bytes[..1400], 4, 2), Match::Undecided);
+        assert_matches!(compare(&mut listed_as(&bytes, true), &bytes[..1400], 4, 2), Match::None);
         // The first attempt has broken off.
         assert!(is_refused(&mut listed(&bytes[..3000]), &bytes, 4, 2));
         assert!(!is_refused(&mut listed_as(&bytes[..3000], true), &bytes, 4, 2));

@@ -1,5 +1,7 @@
 //! Takes units through each state of an executor, whose cluster is the test.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
 use haystack_client_core::{Client, Config};
@@ -100,7 +102,7 @@ fn a_write_probes_queues_runs_in_a_txn_and_escalates() {
     let (lane, lane_backend) = &mut start(Limits::large(TIMEOUT, 1 << 20));
     let Some(Transfer::Run(unit)) = executor.escalations.outbox.pop_front() else { panic!("no transfer") };
     let owner = lane.accept(lane_backend, *unit);
-    assert!(matches!(lane.states.all[&owner], State::Waiting(_, WaitFor::Memory(_))));
+    assert_matches!(lane.states.all[&owner], State::Waiting(_, WaitFor::Memory(_)));
     lane.handle_timeout(lane_backend);
     lane.handle_txn(lane_backend, (2, 0), absent(1));
     lane.handle_txn(lane_backend, (2, 0), executed(Vec::new()));
@@ -121,10 +123,10 @@ fn a_declined_unit_runs_here_and_an_overdue_one_does_not_queue() {
     );
     expect(executor, "InTxn");
     executor.submit(backend, Unit { owner: ConnectionId(2), deadline: NOW, ..unit("HSET k b 1") });
-    assert!(matches!(
+    assert_matches!(
         executor.done.pop_front(),
         Some(Ended { owner: ConnectionId(2), result: Err(Failure::Unavailable(_)), .. })
-    ));
+    );
 }
 
 #[test]
@@ -136,14 +138,14 @@ fn a_push_waits_until_the_pop_that_it_wakes_is_parked() {
     let place = executor.waiters.arrive(OWNER, None);
     executor.waiters.sleep(place, &command, &[KeyState { len: 0, token: None }]);
     executor.submit(backend, Unit { owner: push, ..unit("RPUSH q 1") });
-    assert!(matches!(executor.states.all[&push], State::Waiting(_, WaitFor::Pops)));
+    assert_matches!(executor.states.all[&push], State::Waiting(_, WaitFor::Pops));
     let (reserved, unacked_keys, progress) = Default::default();
     let attempt = Attempt { command, has_waited: true, reserved, unacked_keys, first_delivery: 0, progress };
     let pop = Unit::new(OWNER, vec![Step::Op(attempt.into_op())], NOW + TIMEOUT);
     executor.submit(backend, Unit { kind: Kind::Lingering(NOW + TIMEOUT), ..pop });
     expect(executor, "Push");
     executor.admit_pushes(backend);
-    assert!(matches!(executor.states.all[&push], State::InTxn(1)));
+    assert_matches!(executor.states.all[&push], State::InTxn(1));
     executor.handle_parking(backend, 2);
     expect(executor, "Keys");
 }

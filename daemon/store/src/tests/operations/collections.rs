@@ -10,6 +10,7 @@ mod pins;
 mod random;
 mod released;
 
+use std::assert_matches;
 use std::ops::Range;
 
 use haystack_wire::message::data::{Failure, Feed, TRANSACTION_BYTES_MAX, Verdict};
@@ -208,7 +209,7 @@ fn value_tests_and_increments_fail_on_a_collection_and_expiry_changes_keep_it() 
         assert_eq!(kinds(&log.store, from), vec![EventKind::Put(Bytes::new()); 2]);
 
         run(&mut log, all([(A, set("", Expiry::Never)), (A, Action::Touch(Expiry::Never))]));
-        assert!(matches!(run(&mut log, delete_if_empty), Verdict::Then(_)), "the key is now an empty string");
+        assert_matches!(run(&mut log, delete_if_empty), Verdict::Then(_), "the key is now an empty string");
     }
 }
 

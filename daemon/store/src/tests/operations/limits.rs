@@ -1,5 +1,7 @@
 //! Transactions at the limits on memory, keys and time to live.
 
+use std::assert_matches;
+
 use haystack_wire::message::data::{KEYS_MAX, TTL_MAX_MS};
 
 use super::*;
@@ -107,7 +109,7 @@ fn transaction_that_would_copy_far_too_much_is_refused_before_it_is_appended() {
     let key = key(true, 0);
     log.plain(put(&key, &"v".repeat(2000)));
     let reads = log.for_all(&vec![key; 20_000], &Action::Get);
-    assert!(matches!(log.admits(&reads), Err(Refusal::TooLarge { .. })));
+    assert_matches!(log.admits(&reads), Err(Refusal::TooLarge { .. }));
 }
 
 #[test]

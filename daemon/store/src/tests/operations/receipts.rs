@@ -1,5 +1,7 @@
 //! Receipts of forwarded commands. Session 0 is the executor's, and session 1 the origin's.
 
+use std::assert_matches;
+
 use haystack_wire::message::data::{OpResult, Verdict};
 use haystack_wire::message::forward::{Number, RECEIPT_BYTES_MAX, Receipt, reply_in};
 
@@ -81,7 +83,7 @@ fn unusable_receipts_are_listed_and_leave_the_keys_and_the_other_numbers_untouch
 fn failed_transaction_leaves_its_numbers_unused() {
     let mut log = start();
     log.plain(put(&key(true, 0), "text"));
-    assert!(matches!(log.increment_for(3, &[receipt(1, 100, 99)]), Verdict::Failed(_)));
+    assert_matches!(log.increment_for(3, &[receipt(1, 100, 99)]), Verdict::Failed(_));
     assert_eq!(
         [log.resolve(1, 1), log.resolve(1, 100)],
         [Err(Outcome::NeverApplies), Err(Outcome::NeverApplies)]
@@ -118,7 +120,7 @@ fn full_store_admits_receipts_that_are_small_or_replace_data() {
         let call = commit(3, Action::Delete, &(1..=count).map(receipt).collect::<Vec<_>>());
         log.store.admit(&encode_whole(&call), &mut Pending::default())
     };
-    assert!(matches!(admit(64, 200), Ok(Admitted::Append(admission)) if admission.growth > 64 * 200));
+    assert_matches!(admit(64, 200), Ok(Admitted::Append(admission)) if admission.growth > 64 * 200);
     assert!(admit(1, 5000).is_ok());
     assert_eq!(admit(2, 5000), Err(Refusal::Full));
     assert_eq!(admit(2, RECEIPT_BYTES_MAX), Err(Refusal::TooLarge { limit: RECEIPT_BYTES_MAX as u64 }));

@@ -3,6 +3,7 @@
 mod hosts;
 mod isolation;
 
+use std::assert_matches;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -120,7 +121,7 @@ fn passes_with(backup: &Path, file: &Path, contents: Option<&[u8]>) -> bool {
     contents.map_or_else(|| fs::remove_file(file), |bytes| fs::write(file, bytes)).unwrap();
     let output = offline("backup --verify", backup);
     fs::write(file, original).unwrap();
-    assert!(matches!(output.status.code(), Some(0 | 2)), "{file:?}: {output:?}");
+    assert_matches!(output.status.code(), Some(0 | 2), "{file:?}: {output:?}");
     output.status.success()
 }
 

@@ -1,5 +1,6 @@
 //! Collections and databases in `get`, `dump`, `load`, `backup`, `restore` and the other data commands.
 
+use std::assert_matches;
 use std::io::Write as _;
 use std::sync::mpsc::{TryRecvError, channel};
 use std::{fs, thread};
@@ -227,7 +228,7 @@ fn data_commands_name_collections_and_keep_databases_apart() {
 
     let client = BlockingClient::connect(cluster.client().timeout(TIMEOUT)).unwrap();
     let listed: Vec<_> = client.list("").collect();
-    assert!(matches!(&listed[..], [Ok(_), Err(ClientError::Collection { key, .. })] if key == "log"));
+    assert_matches!(&listed[..], [Ok(_), Err(ClientError::Collection { key, .. })] if key == "log");
     let typed = client.list_with(ListOptions::prefix("q").with_collections()).next();
     assert_eq!(typed.unwrap().unwrap().collection, Some(CollectionType::List));
     let is_empty_string =

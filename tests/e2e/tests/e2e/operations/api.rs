@@ -1,5 +1,6 @@
 //! The results and errors of each operation of the client library.
 
+use std::assert_matches;
 use std::ops::ControlFlow;
 use std::thread;
 use std::time::Duration;
@@ -39,7 +40,7 @@ fn a_time_to_live_is_set_changed_and_removed() {
 
     for ttl in [Duration::ZERO, 100_000 * 366 * 24 * HOUR, Duration::MAX] {
         let error = client.put_with_ttl("k", "v", ttl).unwrap_err();
-        assert!(matches!(error, ClientError::Invalid(Invalid::Ttl { .. })), "{error}");
+        assert_matches!(error, ClientError::Invalid(Invalid::Ttl { .. }), "{error}");
     }
     let mut watch = client.watch("k").unwrap();
     client.expire("k", Duration::from_nanos(1)).unwrap();
@@ -84,12 +85,12 @@ fn transaction_runs_the_matching_branch_and_writes_nothing_if_an_operation_fails
     assert!(!second.succeeded && found.number() == Some(7) && found.ttl.is_some(), "{second:?}");
 
     let with_write = |op| client.txn(Txn::new().then(Op::put(d, "lost")).then(op)).unwrap_err();
-    assert!(matches!(with_write(Op::incr(a, 1)), ClientError::NotANumber { key, .. } if key == a));
-    assert!(matches!(with_write(Op::incr(c, 1)), ClientError::Overflow { key, .. } if key == c));
-    assert!(matches!(
+    assert_matches!(with_write(Op::incr(a, 1)), ClientError::NotANumber { key, .. } if key == a);
+    assert_matches!(with_write(Op::incr(c, 1)), ClientError::Overflow { key, .. } if key == c);
+    assert_matches!(
         with_write(Op::get([0; 70_000])),
         ClientError::Request(Error::Usage(Usage::KeyTooLong { .. }))
-    ));
+    );
     let too_many = client.txn(std::iter::repeat_n(Op::put(d, "lost"), 1_000_001).collect()).unwrap_err();
     assert!(too_many.to_string().contains("the maximum is 1000000"), "{too_many}");
     assert_eq!(value(&client, d), None);
@@ -115,7 +116,7 @@ fn a_prefix_is_listed_in_order_and_deleted() {
     assert_eq!(rest, [("p/4999".into(), 0, false), ("q".into(), 0, true)]);
 
     let mut too_long = client.list([0; 70_000]);
-    assert!(matches!(too_long.next(), Some(Err(ClientError::Request(Error::Usage(_))))));
+    assert_matches!(too_long.next(), Some(Err(ClientError::Request(Error::Usage(_)))));
     assert_eq!(too_long.next(), None);
 
     assert_eq!(client.delete_prefix_with("p/", |_| ControlFlow::Break(())), Ok(1000));
@@ -169,9 +170,9 @@ fn a_lock_has_one_holder_and_passes_to_a_waiter() {
     let options = LockOptions::new().ttl(HOUR);
     let first = client.lock("l", options.clone().label("first")).unwrap();
     let held = client.lock("l", options.clone().no_wait()).unwrap_err();
-    assert!(matches!(&held, ClientError::LockHeld { owner, .. } if owner.starts_with(b"first ")), "{held}");
+    assert_matches!(&held, ClientError::LockHeld { owner, .. } if owner.starts_with(b"first "), "{held}");
     let late = client.lock("l", options.clone().wait(Duration::from_millis(50))).unwrap_err();
-    assert!(matches!(late, ClientError::LockTimeout { .. }), "{late}");
+    assert_matches!(late, ClientError::LockTimeout { .. }, "{late}");
 
     let token = first.fencing_token();
     let fence = first.fence();

@@ -1,5 +1,6 @@
 //! Client handles: sharing between tasks, backpressure, cancellation and closing.
 
+use std::assert_matches;
 use std::net::UdpSocket;
 use std::time::Duration;
 
@@ -57,7 +58,7 @@ fn write_to_a_stalled_cluster_fails_definitely_or_with_a_resolvable_ticket() {
         calls.spawn(increment(client.with_timeout(Duration::from_millis(1))));
         let (unknown, definite): (Vec<_>, Vec<_>) =
             calls.join_all().await.into_iter().partition(|error| !error.is_definite());
-        assert!(matches!(definite[..], [ClientError::Backlog { operations: 2, .. }]), "{definite:?}");
+        assert_matches!(definite[..], [ClientError::Backlog { operations: 2, .. }], "{definite:?}");
         assert!(hasty.watch("n").await.is_err() && hasty.list("").next().await.unwrap().is_err());
         node.cluster.signal("n1", "CONT");
 

@@ -1,5 +1,6 @@
 //! Values and transactions that exceed one message.
 
+use std::assert_matches;
 use std::thread;
 
 use haystack_client::{
@@ -97,7 +98,7 @@ fn compare_and_swap_takes_and_returns_long_values() {
     let Ok(CasOutcome::Written(version)) = outcome else { panic!("not written") };
     let found = client.get("k").unwrap().unwrap();
     assert!(found.value == second && found.version == version);
-    assert!(matches!(client.ttl("k"), Ok(Ttl::Remaining(_))));
+    assert_matches!(client.ttl("k"), Ok(Ttl::Remaining(_)));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Caches on real daemons: `haystackctl cache`, the figures that operators see, and memory.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use haystack_client::{BlockingClient, ClientError, LockOptions};
@@ -93,7 +94,7 @@ fn a_held_lock_outlasts_the_cache_that_covers_it() {
     let _held = client.lock("lock", options.clone()).unwrap();
     assert_eq!(write(redis, "page:", 48, 100_000), [""; 0]);
     assert_old_pages_evicted(redis);
-    assert!(matches!(client.lock("lock", options), Err(ClientError::LockHeld { .. })));
+    assert_matches!(client.lock("lock", options), Err(ClientError::LockHeld { .. }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Flushes beside the locks of native clients.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use haystack_client::{BlockingClient, ClientError, LockOptions};
@@ -19,6 +20,6 @@ fn a_held_lock_outlasts_plain_and_scripted_flushes() {
         assert_eq!(redis.ask(flush), "+OK");
         assert_eq!(redis.ask(&["EXISTS", "data"]), ":0", "{flush:?}");
         let second = client.lock("lock", options.clone());
-        assert!(matches!(second, Err(ClientError::LockHeld { .. })), "{flush:?}");
+        assert_matches!(second, Err(ClientError::LockHeld { .. }), "{flush:?}");
     }
 }

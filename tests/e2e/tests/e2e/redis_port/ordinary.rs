@@ -1,5 +1,7 @@
 //! Ordinary requests near the limits, through restarts and backups: many keys, long times to live and large values.
 
+use std::assert_matches;
+
 use haystack_client::{BlockingClient, EventKind};
 use haystack_e2e::process::TIMEOUT;
 use haystack_e2e::{Cluster, Timing, feed, text};
@@ -48,7 +50,7 @@ fn check_bulk_commands(partitions: usize) {
     let set_many = format!("MULTI; MSET {}; {} EXEC", each(BULK, "key# 1"), each(BULK, "EXPIRE key# 900;"));
     check(redis, &set_many, &format!("*{} +OK{}", BULK + 1, " :1".repeat(BULK)));
     for _ in 0..BULK {
-        assert!(matches!(watch.next_timeout(TIMEOUT).unwrap().unwrap().kind, EventKind::Put { .. }));
+        assert_matches!(watch.next_timeout(TIMEOUT).unwrap().unwrap().kind, EventKind::Put { .. });
     }
     drop((watch, client));
 

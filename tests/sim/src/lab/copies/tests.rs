@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -101,7 +102,7 @@ fn recover(sim: &mut Cluster, group: GroupId, hosts: &[usize], fallback: usize) 
         let Ok(Answer::Admin(reply)) = answer.unwrap().outcome else { panic!("no answer") };
         match *reply {
             AdminReply::Status(status) => break status.groups.iter().any(|found| found.group == group),
-            other => assert!(matches!(other, AdminReply::Again(_)), "{other:?}"),
+            other => assert_matches!(other, AdminReply::Again(_)),
         }
     };
     let source = hosts.iter().copied().find(has_replica).unwrap_or(fallback);
@@ -132,10 +133,10 @@ fn cloned_node_is_rejected_whether_stale_or_up_to_date() {
         }
         sim.world.start_at(3, sim.world.now());
         pass_apart(&mut sim, 5 * SECONDS).unwrap();
-        assert!(matches!(
+        assert_matches!(
             open_error(&sim.world, 3, sim.world.disks[3].files.synced()),
             Some(Error::Relocated { .. })
-        ));
+        );
         finish_original(&mut sim, &ids).unwrap();
     }
 }
@@ -305,7 +306,7 @@ fn disk_copy_with_identical_inodes_requires_storage_claim() {
     let sim = start(1, 3, 0);
     let mut copy = sim.world.disks[0].files.synced();
     copy.formatted += 1_000;
-    assert!(matches!(open_error(&sim.world, 0, copy.clone()), Some(Error::Relocated { .. })));
+    assert_matches!(open_error(&sim.world, 0, copy.clone()), Some(Error::Relocated { .. }));
     storage::claim(&mut Files(&mut copy), Claim::Moved).unwrap();
     assert_eq!(open_error(&sim.world, 0, copy), None);
 }
@@ -334,7 +335,7 @@ fn labels_take_effect_exactly_once_despite_power_cuts() {
         panic!("the copy must be refused with a token");
     };
     let moved = Once { moved: vec![token], ..Once::default() };
-    assert!(matches!(open(&mut copy(2_000), &moved), Err(Error::Relocated { .. })));
+    assert_matches!(open(&mut copy(2_000), &moved), Err(Error::Relocated { .. }));
     for once in [Once { fork: Some("one".to_owned()), ..Once::default() }, moved] {
         for fuse in 0.. {
             let mut disk = copy(1_000);
@@ -350,7 +351,7 @@ fn labels_take_effect_exactly_once_despite_power_cuts() {
             }
             if !once.moved.is_empty() {
                 disk.formatted += 1_000;
-                assert!(matches!(open(&mut disk, &once), Err(Error::Relocated { .. })));
+                assert_matches!(open(&mut disk, &once), Err(Error::Relocated { .. }));
             }
             if is_complete {
                 break;

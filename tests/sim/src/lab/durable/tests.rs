@@ -1,6 +1,8 @@
 mod checkpoints;
 mod copy_on_write;
 
+use std::assert_matches;
+
 use haystack_client::core::AdminTarget;
 use haystack_core::config::StorageLimits;
 use haystack_core::mutation::Mutations;
@@ -468,7 +470,7 @@ fn assert_refuses_without(world: &World, at: usize, kind: &str) {
     }
     let before = disk.list(DATA).unwrap();
     let error = storage::open(&mut Files(&mut disk), &daemon_config(world, at), 0, Rng::from_u64(1)).err();
-    assert!(matches!(error, Some(storage::Error::Damaged { .. })), "{error:?}");
+    assert_matches!(error, Some(storage::Error::Damaged { .. }));
     assert_eq!(disk.list(DATA).unwrap(), before);
 }
 

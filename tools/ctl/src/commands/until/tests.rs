@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::Purpose;
 
@@ -85,10 +87,10 @@ fn the_wait_for_a_split_ends_when_its_plan_is_dropped() {
     let mut watch = Watch::default();
     let mut see = |plans| watch.judge(&goal, &view, plans);
     for _ in 0..10 {
-        assert!(matches!(see(plans([split()])), Seen::Left(..)));
+        assert_matches!(see(plans([split()])), Seen::Left(..));
     }
     // The first poll without the plan does not end the wait, because a map that records the split may still arrive.
-    assert!(matches!(see(Plans::default()), Seen::Left(..)));
+    assert_matches!(see(Plans::default()), Seen::Left(..));
     let seen: Vec<Seen> = (0..5).map(|_| see(Plans::default())).collect();
     let Some(Seen::Revoked(why)) = seen.last() else { panic!("{seen:?}") };
     assert!(why.contains("`haystackctl split 2`"), "{why}");
@@ -183,8 +185,8 @@ fn a_stale_map_neither_completes_nor_cancels_a_wait() {
     let goal = Goal::Empty(node(3), "n3".to_owned());
     let mut watch = Watch::default();
     let mut see = |status| watch.judge(&goal, &view_of([status]), Plans::default());
-    assert!(matches!(see(draining(5)), Seen::Left(..)));
-    assert!(matches!(see(status_of(1)), Seen::Nothing(_)), "epoch 1 predates the request");
+    assert_matches!(see(draining(5)), Seen::Left(..));
+    assert_matches!(see(status_of(1)), Seen::Nothing(_), "epoch 1 predates the request");
     let mut kept = status_of(1);
     kept.epoch = Epoch(6);
     assert_eq!(see(kept), Seen::Revoked("the drain of n3 was cancelled".to_owned()));

@@ -1,5 +1,7 @@
 //! Forwarded commands, and commits on their behalf. The simulator tests them against real nodes.
 
+use std::assert_matches;
+
 use haystack_wire::ids::{SessionId, Slot};
 use haystack_wire::message::forward::{
     ForwardRequest, Number, PAYLOAD_BYTES_MAX, RECEIPT_BYTES_MAX, RECEIPTS_MAX, Receipt,
@@ -25,7 +27,7 @@ fn payload_is_resent_only_while_every_attempt_was_refused() {
     let mut sim = ClientSim::ready(1);
     sim.daemons[0].script = [Act::Serve, Act::Refuse(Refusal::Overloaded), Act::Ignore].into();
     sim.daemons[0].default_act = Act::Refuse(Refusal::Malformed);
-    assert!(matches!(sim.request(forward(1), 60_000), Err(Error::Unknown(_))));
+    assert_matches!(sim.request(forward(1), 60_000), Err(Error::Unknown(_)));
     let has_payload = |request: &Sent| match &request.body {
         RequestBody::Command(bytes) => Some(ForwardRequest::of(bytes)?.payload.is_some()),
         _ => None,
@@ -74,7 +76,7 @@ fn receipts_are_never_dropped_from_a_transaction_that_writes_nothing() {
     assert_eq!(empty, Ok(Answer::Unusable(vec![0])));
     sim.daemons[0].script = [Act::Serve, Act::Refuse(Refusal::Malformed)].into();
     sim.request(commit_for(on_each(&[0], &Action::Get), 1, 1), 1000).unwrap_err();
-    assert!(matches!(call_of(&sim.daemons[0].seen[1]), Some(Call::ExecuteFor { .. })));
+    assert_matches!(call_of(&sim.daemons[0].seen[1]), Some(Call::ExecuteFor { .. }));
 }
 
 #[test]
@@ -84,6 +86,6 @@ fn oversized_payloads_and_receipts_are_not_sent() {
     for request in
         [forward(PAYLOAD_BYTES_MAX + 1), commit(RECEIPTS_MAX + 1, 0), commit(2, RECEIPT_BYTES_MAX / 2 + 1)]
     {
-        assert!(matches!(sim.client.submit(sim.now, request, sim.now + ms(1000)), Err(Error::Invalid(_))));
+        assert_matches!(sim.client.submit(sim.now, request, sim.now + ms(1000)), Err(Error::Invalid(_)));
     }
 }

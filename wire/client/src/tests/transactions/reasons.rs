@@ -1,5 +1,7 @@
 //! Writes that a leader declines, and the replies of 0.6.0, which gives no reasons.
 
+use std::assert_matches;
+
 use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::blind_write::{BlindWrite, Elements};
 use haystack_wire::message::client::{Decline, Expect};
@@ -40,7 +42,7 @@ fn a_write_that_is_refused_after_a_lost_attempt_fails_only_once_it_is_fenced() {
         sim.daemons[0].script = [Act::Serve, Act::Ignore, Act::Refuse(refusal.clone())].into();
         assert_eq!(sim.request(request, 5000), Err(Error::Refused(refusal.clone())));
         let RequestBody::Command(last) = &sim.daemons[0].seen[3].body else { panic!("no command") };
-        assert!(matches!(decode_whole(last, "Command"), Ok(Command::Resolve { .. })));
+        assert_matches!(decode_whole(last, "Command"), Ok(Command::Resolve { .. }));
     }
 }
 

@@ -1,5 +1,7 @@
 //! Long datagrams open only for their intended receiver, and only if the key permits the sender's role.
 
+use std::assert_matches;
+
 use super::*;
 use crate::datagram::{HELLO_MIN_BYTES, LONG_HEADER_BYTES, LongHeader, LongKind, Parameters, Versions};
 use crate::keys::Rights;
@@ -263,7 +265,7 @@ fn parameters_are_parsed_only_after_authentication_succeeds() {
     gossip.extend_from_slice(&[0xff, 0xff, 0, 0]);
     let crc = crc32fast::hash(&gossip);
     gossip.extend_from_slice(&crc.to_be_bytes());
-    assert!(matches!(open(&bob(&KeyRing::empty()), &gossip), Err(DropReason::Malformed(_))));
+    assert_matches!(open(&bob(&KeyRing::empty()), &gossip), Err(DropReason::Malformed(_)));
 }
 
 #[test]

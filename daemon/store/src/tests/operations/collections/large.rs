@@ -2,6 +2,8 @@
 
 mod hidden;
 
+use std::assert_matches;
+
 use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::{Scored, sortable};
 use haystack_wire::message::admin::SlotRange;
@@ -53,7 +55,7 @@ impl Log {
     /// Stages the pieces, and returns the `Decide` with its share.
     fn stage_all(&mut self, commit: TransactionId, pieces: &[Piece]) -> (LargeCall, Share) {
         let call = stage(commit, 0, pieces);
-        assert!(matches!(self.admit_large(&call), Ok(Admitted::Append(_))));
+        assert_matches!(self.admit_large(&call), Ok(Admitted::Append(_)));
         let LargeReply::Staged(share) = reply(self.large(&call)) else { panic!("not staged") };
         let seq = self.next;
         let shares = vec![share];
@@ -106,7 +108,7 @@ fn fragments_become_one_value_whose_version_the_cached_reply_names() {
     assert_eq!(log.store.keys().get(&A), found("abcdef", written));
     log.large(&LargeCall::Forget { id: commit });
     for outcome in [log.large(&decide), log.apply(&resolve)] {
-        assert!(matches!(outcome, Outcome::Executed { at, .. } if at == version(written)), "{outcome:?}");
+        assert_matches!(outcome, Outcome::Executed { at, .. } if at == version(written));
     }
 }
 
@@ -326,7 +328,7 @@ fn a_full_store_refuses_growth_and_stages_deletions_one_commit_at_a_time() {
     let b = B;
     let c = C;
     log.large(&deleting(high, &a));
-    assert!(matches!(log.admit_large(&deleting(low, &b)), Ok(Admitted::Append(_))));
+    assert_matches!(log.admit_large(&deleting(low, &b)), Ok(Admitted::Append(_)));
     log.large(&deleting(low, &b));
     assert_eq!(
         log.admit_large(&deleting(high, &c)),
@@ -356,10 +358,10 @@ fn admission_refuses_invalid_parts_long_values_and_too_many_open_commits() {
     let long =
         Step::Fragment { target: Target::Value(Expiry::Never), len: limit as u32 + 1, bytes: bytes("v") };
     assert_eq!(refusal(0, vec![piece(&A, long, false)]), Some(Refusal::TooLarge { limit: limit as u64 }));
-    assert!(matches!(
+    assert_matches!(
         refusal(0, vec![piece(&A, Step::Move(key(false, 0)), false)]),
         Some(Refusal::WrongGroup { .. })
-    ));
+    );
     assert_eq!(log.admit_large(&LargeCall::Forget { id }), Err(Refusal::Forbidden));
     let slots = vec![SlotRange { first: LAST, last: FIRST }];
     assert_eq!(log.admit_large(&LargeCall::Open { primary: FIRST, slots }), Err(Refusal::Malformed));

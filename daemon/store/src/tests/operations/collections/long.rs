@@ -1,5 +1,7 @@
 //! Values and rows that exceed a log entry.
 
+use std::assert_matches;
+
 use haystack_wire::message::data::OpResult;
 use haystack_wire::message::large::{
     self, Expected, LARGE_SEQ, LARGE_VALUE_LIMIT, Piece, SLICE_WORK_MAX, Step, Target,
@@ -77,9 +79,7 @@ fn readers_watchers_backups_and_touches_share_a_long_value() {
     );
     assert!(shares(&log.store.keys().get(&A).unwrap().value, &value));
     let (events, next) = log.store.watches().changes(&EVERYTHING, from);
-    assert!(
-        matches!(&events[..], [event] if matches!(&event.kind, EventKind::Put(put) if shares(put, &value)))
-    );
+    assert_matches!(&events[..], [event] if matches!(&event.kind, EventKind::Put(put) if shares(put, &value)));
     assert!(next.is_some());
 
     log.store.backups().begin(7, LogIndex(log.next), 1);

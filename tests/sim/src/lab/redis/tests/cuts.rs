@@ -1,5 +1,7 @@
 //! A stream serves its writers while the rows that a command has cut from it are being freed.
 
+use std::assert_matches;
+
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::plan::Order;
 
@@ -56,7 +58,7 @@ fn writers_continue_and_see_the_whole_cut() {
         // The writer makes the command take a latch. It stops when its counter is dropped.
         connect(sim, 1, |mut io| async move {
             while counter.strong_count() > 0 {
-                assert!(matches!(io.ask(commands("XADD x * f v")).await?, Reply::Bulk(_)));
+                assert_matches!(io.ask(commands("XADD x * f v")).await?, Reply::Bulk(_));
                 counter.upgrade().inspect(|added| *added.borrow_mut() += 1);
             }
             Ok(())

@@ -1,5 +1,7 @@
 //! The messages of each database depend only on the partition of its own mailbox.
 
+use std::assert_matches;
+
 use haystack_wire::database::Database;
 
 use super::*;
@@ -34,7 +36,7 @@ fn payloads(subscriber: &Connection) -> Vec<String> {
 
 fn publish(sim: &mut Cluster, database: u8, payload: &str) {
     let reply = ask(sim, 0, commands(&format!("SELECT {database}; PUBLISH c {payload}")));
-    assert!(matches!(reply, Reply::Integer(_)), "{payload}: {reply:?}");
+    assert_matches!(reply, Reply::Integer(_), "{payload}: {reply:?}");
     sim.pass(SECONDS).unwrap();
 }
 

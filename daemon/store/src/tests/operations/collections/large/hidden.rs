@@ -1,5 +1,7 @@
 //! Cuts of streams that hide their rows before they free them.
 
+use std::assert_matches;
+
 use haystack_kit::scaled;
 use haystack_wire::layout::stream::Id;
 use haystack_wire::layout::stream::groups::{Pending as Delivery, Prefix};
@@ -113,7 +115,7 @@ fn readers_and_writers_see_the_whole_cut_from_its_first_slice() {
             let rows = [entry(ENTRIES + writes), delivery(group, "b", ENTRIES + writes)].concat();
             for log in [&mut log, &mut plain] {
                 let outcome = log.run(1, &A, stream(Base::Own, rows.clone()));
-                assert!(matches!(outcome, Outcome::Executed { .. }), "seed {seed}: {outcome:?}");
+                assert_matches!(outcome, Outcome::Executed { .. }, "seed {seed}: {outcome:?}");
             }
             writes += 1;
             if writes == 5 {
@@ -149,7 +151,7 @@ fn writes_of_hidden_rows_moves_and_locks_wait_until_the_rows_are_freed() {
         assert_eq!(log.admit_large(&other), Ok(Admitted::Answer(LargeReply::Locked(None).into())));
         assert_eq!(reply(log.large(&other)), LargeReply::Locked(None));
         while log.continue_cut(&slice) {}
-        assert!(matches!(log.transact(1, rewrite, false), Verdict::Then(_)));
+        assert_matches!(log.transact(1, rewrite, false), Verdict::Then(_));
 
         // The commit's own edit must wait too, so it keeps its lock.
         let mut own = delivered(0, chance);

@@ -1,5 +1,7 @@
 //! Fills a store with random commands of every type and size class.
 
+use std::assert_matches;
+
 use haystack_wire::database::Database;
 use haystack_wire::layout::part::{PART_BYTES_MAX, PART_ROWS_MAX};
 use haystack_wire::layout::sorted_set::ORDERED_BYTES_MAX;
@@ -146,8 +148,9 @@ impl<'a> Generator<'a> {
         let templates = if self.rng.chance(0.1) { ANY_KIND } else { KINDS[kind] };
         let template = self.pick(&Vec::from_iter(templates.split("; ")));
         if let Err(error) = self.command(template).exec(self.connection) {
-            assert!(
-                matches!(error.code(), Some("ERR" | "WRONGTYPE" | "NOGROUP" | "BUSYGROUP")),
+            assert_matches!(
+                error.code(),
+                Some("ERR" | "WRONGTYPE" | "NOGROUP" | "BUSYGROUP"),
                 "{template}: {error}"
             );
         }

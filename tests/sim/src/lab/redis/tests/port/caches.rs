@@ -1,5 +1,7 @@
 //! Databases that are caches, beside those that are not.
 
+use std::assert_matches;
+
 use haystack_resp::NodeStats;
 use haystack_wire::message::caches::CacheRule;
 use haystack_wire::message::shared::Change;
@@ -86,7 +88,7 @@ fn used_memory_has_all_protected_data_but_only_the_caches_of_its_own_database() 
     overflow(cache, "EX 900");
     for field in ["used_memory", "used_memory_dataset", "used_memory_peak"] {
         let shares = [percent(other, field), percent(cache, field)];
-        assert!(matches!(shares, [25..35, 60..=100]), "{field}: {shares:?}");
+        assert_matches!(shares, [25..35, 60..=100], "{field}: {shares:?}");
     }
     check(cache, "FLUSHDB", "+OK");
     assert!(percent(cache, "used_memory") < 5 && percent(cache, "used_memory_peak") >= 60);

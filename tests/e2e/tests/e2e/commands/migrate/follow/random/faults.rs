@@ -3,6 +3,7 @@
 //! A seed chooses the data, the faults, and the number of commands that the import sends between them. To run other
 //! seeds, set `HAYSTACK_IMPORT_SEEDS` to a number, or to a range such as `100..200`.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::ops::Range;
 use std::time::Duration;
@@ -183,7 +184,7 @@ impl Run {
         let original = self.source.contents();
         let status = poll("the import to end", || self.import.child.try_wait().unwrap());
         println!("{status}");
-        assert!(matches!(status.code(), Some(0..=5)), "the import has crashed");
+        assert_matches!(status.code(), Some(0..=5), "the import has crashed");
         if !status.success() {
             import(&self.cluster, &format!("{} --mirror", self.source.address(0)), 0);
         }
