@@ -44,20 +44,22 @@ pub fn binary(name: &str) -> PathBuf {
     path
 }
 
-/// The directory of this executable, if it is a test.
-fn test_dir() -> Option<PathBuf> {
-    env::current_exe().unwrap().parent().filter(|dir| dir.ends_with("deps")).map(Path::to_owned)
+/// Cargo's directory `PROFILE/build`, if this executable is a test. Tests are in `PROFILE/build/PACKAGE/HASH/out`.
+fn build_dir() -> Option<PathBuf> {
+    let executable = env::current_exe().unwrap();
+    let out = executable.parent().filter(|dir| dir.ends_with("out"))?;
+    out.ancestors().nth(3).filter(|dir| dir.ends_with("build")).map(Path::to_owned)
 }
 
 /// The directory in which Cargo puts the programs of this process's profile, such as `target/debug`.
 fn profile_dir() -> PathBuf {
-    test_dir().unwrap_or_else(|| env::current_exe().unwrap()).parent().unwrap().to_owned()
+    build_dir().unwrap_or_else(|| env::current_exe().unwrap()).parent().unwrap().to_owned()
 }
 
 /// If Cargo runs this process as a test, builds these programs and the examples. Cargo itself builds only the programs
 /// of the packages whose tests it runs.
 fn build(programs: &[&str]) {
-    let Some(cargo) = env::var_os("CARGO").filter(|_| test_dir().is_some()) else { return };
+    let Some(cargo) = env::var_os("CARGO").filter(|_| build_dir().is_some()) else { return };
     let dir = profile_dir();
     let profile = if dir.ends_with("debug") { "test".as_ref() } else { dir.file_name().unwrap() };
     let mut command = Command::new(cargo);
