@@ -132,9 +132,23 @@ impl WallClock {
         self.peers.keys().filter_map(|node| self.of_peer(now, *node)).chain(self.of_self()).collect()
     }
 
+    /// The lower bounds of the clocks that this node hears, but no less than the date last agreed on, if they allow it.
+    ///
+    /// A probe that has waited out a stall bounds its clock only loosely, and would otherwise set the date back. The agreed
+    /// date is safe: a majority had reached it, and it loses as much as the monotonic clock can have gained since.
+    fn reached(&self, now: Instant) -> Vec<i64> {
+        let agreed = self.agreed.map(|(at, unix_ms)| {
+            let at_us = at.as_nanos() / 1000;
+            Reading::new(unix_ms, at_us, at_us).aged(now.saturating_since(at)).least
+        });
+        let reached =
+            |it: Reading| agreed.filter(|date| (it.least..=it.most).contains(date)).unwrap_or(it.least);
+        self.heard(now).into_iter().map(reached).collect()
+    }
+
     /// Milliseconds since 1970 by most of the clocks that this node hears, if they agree.
     pub(in crate::node) fn majority_unix_ms(&self, now: Instant) -> Option<u64> {
-        let mut heard: Vec<i64> = self.heard(now).iter().map(|it| it.least).collect();
+        let mut heard = self.reached(now);
         heard.sort_unstable();
         let median = *heard.get(heard.len() / 2)?;
         let agreeing = heard.iter().filter(|date| (*date - median).abs() <= SKEW_MAX).count();
@@ -144,7 +158,7 @@ impl WallClock {
     /// Milliseconds since 1970 by which no date is taken to have passed early: those of the majority, or else of the earliest
     /// clock. If only one of two clocks is correct, the earlier one is not ahead of it.
     fn cautious_unix_ms(&self, now: Instant) -> Option<u64> {
-        let date_of = |it: Reading| (now.as_nanos() / 1000).saturating_add_signed(it.least) / 1000;
+        let date_of = |reached: i64| (now.as_nanos() / 1000).saturating_add_signed(reached) / 1000;
         // A clock that shows a date before the first release was never set, and so is not the correct one.
         let is_set = |unix_ms: &u64| position_at(*unix_ms) > TIMED_MIN;
         // Nor is one that a majority has contradicted by more than the monotonic clock can have drifted since.
@@ -155,7 +169,7 @@ impl WallClock {
             })
         };
         self.majority_unix_ms(now).or_else(|| {
-            let dates = self.heard(now).into_iter().map(date_of).filter(is_set);
+            let dates = self.reached(now).into_iter().map(date_of).filter(is_set);
             dates.min_by_key(|unix_ms| (!is_plausible(unix_ms), *unix_ms))
         })
     }

@@ -110,3 +110,23 @@ fn an_outvoted_clock_stays_outvoted_while_the_third_node_is_down() {
     assert_eq!(date_after_a_day(TODAY_MS - HOUR_MS), TODAY_MS);
     assert_eq!(date_after_a_day(TODAY_MS - 10_000), TODAY_MS - 10_000, "this host may have drifted ahead");
 }
+
+#[test]
+fn probes_that_waited_out_a_stall_do_not_set_the_date_back() {
+    const TODAY_MS: u64 = 1_800_000_000_000;
+    for peers in [&[PEER][..], &[PEER, NodeId([3; 16])]] {
+        let mut clock = WallClock::default();
+        clock.set(at(0), TODAY_MS);
+        let mut date_after = |sent_ms, arrival_ms, unix_ms| {
+            peers.iter().for_each(|peer| clock.handle_probe(at(arrival_ms), *peer, &probe(unix_ms, sent_ms)));
+            clock.review(at(arrival_ms));
+            clock.cautious_unix_ms(at(arrival_ms)).unwrap() - arrival_ms
+        };
+        assert_eq!(date_after(0, 0, TODAY_MS), TODAY_MS);
+        // The precise readings have expired, and these probes have waited for 3 s.
+        assert!((TODAY_MS - 10..=TODAY_MS).contains(&date_after(4000, 7000, TODAY_MS + 4000)));
+        // The peers' clocks are really set back.
+        let expected = if peers.len() == 1 { TODAY_MS } else { TODAY_MS - 8000 };
+        assert_eq!(date_after(8000, 8000, TODAY_MS), expected);
+    }
+}
