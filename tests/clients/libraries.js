@@ -1,7 +1,6 @@
 // Node.js libraries. usage: node libraries.js PORT PORT PORT CLUSTER_PORT
 const assert = require("node:assert/strict");
 const { test } = require("node:test");
-const { RedisStore } = require("connect-redis");
 const { RateLimiterRedis, RateLimiterRes } = require("rate-limiter-flexible");
 const Redlock = require("redlock");
 
@@ -99,6 +98,8 @@ test("rate-limiter-flexible", async (t) => {
 
 test("connect-redis", async (t) => {
   const client = await nodeRedis(t, ports[0]);
+  // It is only an ES module, and their search ignores NODE_PATH.
+  const { RedisStore } = await import(`${process.env.NODE_PATH}/connect-redis/dist/connect-redis.js`);
   const store = new RedisStore({ client });
   for (const user of ["alice", "bob", "carol"]) await store.set(user, { cookie: {}, user });
   await store.touch("alice", { cookie: { expires: new Date(Date.now() + 100_000) } });

@@ -93,11 +93,11 @@ def test_taskiq(urls):
 
     async def check():
         await broker.startup()
-        # This process takes a task and drops it. A worker claims it once it has been idle for ten minutes.
+        # This process takes a task and drops it. A worker claims it once it has been idle for over ten minutes.
         abandoned = await add.kiq(1, 2)
         await anext(broker.listen())
         [entry] = client.xpending_range(*group, "-", "+", 2)
-        client.xclaim(*group, entry["consumer"], 0, [entry["message_id"]], idle=broker.idle_timeout)
+        client.xclaim(*group, entry["consumer"], 0, [entry["message_id"]], idle=2 * broker.idle_timeout)
         with background("taskiq", "worker", "apps.taskiq_tasks:application", env=env):
             assert await results(await add.kiq(3, 4), abandoned) == [7, 3]
             assert await results(*await asyncio.gather(*(add.kiq(n, n) for n in range(20)))) == list(range(0, 40, 2))
