@@ -407,7 +407,9 @@ impl Server {
         self.gateway.run(now, self.date.correct(now + self.clock.skipped(), clock::unix_millis()));
         // This precedes the closes, since clients reconnect at once.
         let is_current = self.wanted_service() == self.service
-            && self.gateway.is_resigning() == self.is_listening_resigned;
+            && self.gateway.is_resigning() == self.is_listening_resigned
+            // The listeners begin closed, so a refusal from the start changes only the log.
+            && (self.service == self.logged || self.service == Service::Pending);
         if !is_current && !self.listeners.is_empty() {
             self.update_service(mailbox);
         }
