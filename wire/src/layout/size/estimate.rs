@@ -40,11 +40,10 @@ pub fn expiry(key: usize) -> u64 {
     packed(0, 0, DEADLINE_BYTES, false) + packed(DEADLINE_BYTES + key, DEADLINE_BYTES / 2, 0, true)
 }
 
-/// Like [`expiry`], if the previous key has the same time to live and `shared` bytes in common with this one. About half of
-/// such keys are written by one entry and get the same deadline, so they share those bytes in the expiry schedule too.
+/// Like [`expiry`], if the previous key has the same time to live and `shared` bytes in common with this one. A restore
+/// writes such keys in one entry, so they get the same deadline, and share those bytes in the expiry schedule too.
 pub fn repeated_expiry(key: usize, shared: usize) -> u64 {
-    let scheduled = |shared| packed(DEADLINE_BYTES + key, shared, 0, true);
-    expiry(key) - scheduled(DEADLINE_BYTES / 2).saturating_sub(scheduled(DEADLINE_BYTES + shared)) / 2
+    packed(0, 0, DEADLINE_BYTES, false) + packed(DEADLINE_BYTES + key, DEADLINE_BYTES + shared, 0, true)
 }
 
 /// A row whose subkey has `shared` bytes in common with the previous one.

@@ -254,7 +254,7 @@ fn a_restore_is_refused_before_it_writes_unless_the_keys_of_every_shape_fit() {
         let target = &Cluster::found(1, &["--partitions=1"]);
         // The lowest limit that the check accepts must suffice, and exceed the restored data only by the replies in flight
         // and the error of its estimate.
-        let mut limits = (96..=164).step_by(4).map(|percent| used * percent / 100);
+        let mut limits = (56..=164).step_by(4).map(|percent| (used * percent / 100).max(1 << 20));
         let accepted = limits.find_map(|limit| {
             ok(target, &format!("config set memory_limit {limit}"));
             let output = feed(&mut command(target, "restore -"), file);
