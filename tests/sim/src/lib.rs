@@ -56,3 +56,7 @@ pub use shrink::shrink;
 pub use soak::{Soak, first_seeds, soak};
 pub use transcript::play as play_transcript;
 pub use views::{Views, views, views_soak};
+
+// Only its features matter (Cargo.toml).
+#[cfg(test)]
+use csv as _;
