@@ -9,7 +9,8 @@ use super::connection::{Connection, command, script, transaction};
 use super::replies::{fate, numbers, unexpected};
 use crate::check::{Check, ensure};
 
-pub(crate) const RINGS: [&str; 3] = ["ring/0", "ring/1", "ring/2"];
+/// Where their partitions lie decides whether the directed schedule catches `PinnedReadUnchecked`.
+pub(crate) const RINGS: [&str; 3] = ["ring:0", "ring:1", "ring:2"];
 /// A list gets this many pairs of elements at once, and is then too long for a leader to send it unasked.
 const PAIRS: i64 = 70;
 const READ: &str =
