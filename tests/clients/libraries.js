@@ -98,7 +98,7 @@ test("rate-limiter-flexible", async (t) => {
 
 test("connect-redis", async (t) => {
   const client = await nodeRedis(t, ports[0]);
-  // It is only an ES module, and their search ignores NODE_PATH.
+  // connect-redis is an ES module, and import() does not search NODE_PATH.
   const { RedisStore } = await import(`${process.env.NODE_PATH}/connect-redis/dist/connect-redis.js`);
   const store = new RedisStore({ client });
   for (const user of ["alice", "bob", "carol"]) await store.set(user, { cookie: {}, user });
