@@ -21,7 +21,7 @@ pub(crate) struct Outcome {
     /// Successful operations per second.
     pub(crate) rate: f64,
     pub(crate) errors: u64,
-    /// The servers' processor time per operation, without that of script interpreters.
+    /// The servers' processor time per operation. Only libraries count that of script interpreters.
     pub(crate) cost: Duration,
     /// The median duration of an operation.
     pub(crate) median: Duration,

@@ -59,6 +59,15 @@ pub(crate) static WORKLOADS: LazyLock<Vec<Workload>> = LazyLock::new(|| {
             ..write("brpop", "LPUSH queue:<measurement> @<client>@<value>")
         },
         Workload { clients: Clients::One, depth: 100, ..write("pipeline", "SET key:<index> <value>") },
+        Workload {
+            clients: Clients::One,
+            depth: 48,
+            driver: Driver::SharedConnection,
+            ..write(
+                "shared-multi",
+                "MULTI; INCR limit:<index>; PEXPIRE limit:<index> <random:60000..70000>; EXEC",
+            )
+        },
         Workload { driver: Driver::BullMq, backlog: backlog("LLEN bull:mail:wait", ""), ..add("bullmq", "") },
         expiring_sets("set-ex", WORKING_SET),
         expiring_sets("set-ex-1k", 1000),
@@ -123,8 +132,17 @@ pub(crate) enum Driver {
     Strings(&'static str),
     /// The same, except that those rates come from HSETs of `valkey-benchmark`, on a small hash and on a large one.
     Hashes,
+    /// The same, except that in `zones` independent callers send the transactions over one connection of ioredis.
+    SharedConnection,
     /// The library, which also adds its backlog.
     BullMq,
+}
+
+impl Driver {
+    /// Whether `zones` runs a Node.js library.
+    pub(crate) const fn is_library(self) -> bool {
+        matches!(self, Self::SharedConnection | Self::BullMq)
+    }
 }
 
 impl Workload {

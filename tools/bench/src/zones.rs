@@ -1,9 +1,9 @@
 //! Measures the Redis port on one hot key or queue, with servers and clients in three zones.
 
-mod bullmq;
 mod layout;
+mod libraries;
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU16, NonZeroU32};
 use std::time::Duration;
 
 use structopt::StructOpt;
@@ -17,16 +17,14 @@ use crate::system::System;
 use crate::variants::seconds;
 use crate::workloads::{self, Clients, Driver, Workload};
 use crate::{Fallible, process, runner};
-use bullmq::BullMq;
 use layout::Layout;
+use libraries::Libraries;
 
-/// The clients in all zones together, unless a workload has only one.
-const CLIENTS: u16 = 48;
 const SYNC: Duration = Duration::from_millis(1);
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(40);
 const DEFAULT_WORKLOADS: &str = "get,near-get,far-get,set,incr,hset,zadd,zpopmin,xadd,group,own-group,rq-multi,watch,\
-    rate-limit,dependent-reads,brpop,pipeline,bullmq";
+    rate-limit,dependent-reads,brpop,pipeline,shared-multi,bullmq";
 
 #[derive(StructOpt)]
 pub(crate) struct Options {
@@ -41,7 +39,10 @@ pub(crate) struct Options {
     workloads: Vec<String>,
     #[structopt(flatten)]
     fill: Fill,
-    /// Seconds per measurement; `bullmq` takes twice as long
+    /// Clients in all zones together, unless a workload has only one; or callers of a library
+    #[structopt(long, default_value = "48")]
+    clients: NonZeroU16,
+    /// Seconds per measurement; a library takes twice as long
     #[structopt(long, default_value = "1", parse(try_from_str = seconds))]
     duration: Duration,
     /// Repetitions of each measurement; the tables show medians
@@ -51,11 +52,10 @@ pub(crate) struct Options {
 
 /// Prints the tables. Fails afterwards if any operation failed.
 pub(crate) fn run(options: &Options) -> Fallible<()> {
-    let Options { duration, runs, fill, .. } = *options;
+    let Options { duration, runs, fill, clients, .. } = *options;
     let workloads = workloads::named(&options.workloads);
-    let has_bullmq = workloads.iter().any(|workload| workload.driver == Driver::BullMq);
     // The zones cannot reach a package registry.
-    if has_bullmq && !hosts::is_unshared() {
+    if workloads.iter().any(|workload| workload.driver.is_library()) && !hosts::is_unshared() {
         process::with_libraries("true")?;
     }
     let layouts = || options.systems.iter().zip(0..);
@@ -63,31 +63,25 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
     let delays = Delays { near: ROUND_TRIP / 2, far: FAR_ROUND_TRIP / 2, far_ports };
     Hosts::create_zones(delays, SYNC)?;
     let limit_mib = fill.limit_mib(workloads.iter().map(|it| it.added_bytes(duration * runs.get())).sum());
-    // Each layout with its system, and with the one for BullMQ if that differs.
     let mut columns = Vec::new();
     for (layout, index) in layouts() {
-        let system = layout.start(index, true, fill, limit_mib)?;
-        // BullMQ cannot send WAIT, so it gets a Valkey without persistence.
-        let unsynced =
-            (has_bullmq && layout.is_valkey()).then(|| layout.start(index, false, fill, limit_mib));
-        columns.push((layout, system, unsynced.transpose()?));
+        columns.push((layout, layout.start(index, fill, limit_mib)?));
     }
 
-    let mut bullmq = BullMq::default();
+    let mut libraries = Libraries::default();
     let mut errors = 0;
     let mut rates = Samples::comparing("Operations per second", Ratios::Beside);
-    let mut costs = Samples::new("Servers' processor time per job");
+    let mut costs = Samples::new("Servers' processor time per operation");
     let mut latencies = Samples::new("Latency of one client");
     let mut medians = Samples::new("Median latency");
     for workload in workloads {
-        let workers = workload.worker.map(|_| format!(", {CLIENTS} workers"));
+        let workers = workload.worker.map(|_| format!(", {clients} workers"));
         let row = workload.name.clone() + &workers.unwrap_or_default();
         let mut backlogs = vec![0; columns.len()];
-        runner::compare(runs, columns.iter().enumerate(), |run, (index, (layout, system, unsynced))| {
+        runner::compare(runs, columns.iter().enumerate(), |run, (index, (layout, system))| {
             let name = &layout.name;
-            let system = unsynced.as_ref().filter(|_| workload.driver == Driver::BullMq).unwrap_or(system);
             let measured =
-                measure(options, (layout, &**system), workload, run, &mut backlogs[index], &mut bullmq);
+                measure(options, (layout, &**system), workload, run, &mut backlogs[index], &mut libraries);
             // A measurement that cannot be completed counts as one error.
             let outcome = measured.inspect_err(|error| eprintln!("{error}"));
             let outcome = outcome.unwrap_or(Outcome { errors: 1, ..Outcome::default() });
@@ -95,24 +89,24 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
             errors += outcome.errors;
             rates.compare(&row, name, Unit::Whole, outcome.rate);
             rates.add(&row, format!("{name}: errors"), Unit::Total, outcome.errors as f64);
-            if workload.clients != Clients::All {
+            if workload.clients != Clients::All && !workload.driver.is_library() {
                 latencies.add(&row, name, Unit::Micros, 1e6 / outcome.rate);
             }
             if layout.sites.is_some() {
                 medians.add(&row, name, Unit::Micros, outcome.median.as_secs_f64() * 1e6);
             }
-            if workload.worker.is_some() {
+            if workload.worker.is_some() || workload.driver.is_library() {
                 costs.add(&row, name, Unit::Micros, outcome.cost.as_secs_f64() * 1e6);
             }
             Ok(())
         })?;
     }
     println!(
-        "{}; {CLIENTS} clients, round trip {ROUND_TRIP:?}, sync {SYNC:?}; filled with {} keys\n{rates}{latencies}{medians}{costs}",
+        "{}; {clients} clients, round trip {ROUND_TRIP:?}, sync {SYNC:?}; filled with {} keys\n{rates}{latencies}{medians}{costs}",
         machine(),
         fill.records().keys
     );
-    for (layout, system, _) in &columns {
+    for (layout, system) in &columns {
         println!("{}: {}", layout.name, layout.describe(&**system)?);
     }
     Outcome { errors, ..Outcome::default() }.without_errors().map(drop)
@@ -125,14 +119,16 @@ fn measure(
     workload: &Workload,
     run: u32,
     backlog: &mut u64,
-    bullmq: &mut BullMq,
+    libraries: &mut Libraries,
 ) -> Fallible<Outcome> {
     let mut measure_from = |zone: usize| {
         let places =
             if layout.sites.is_some() { vec![0] } else { Vec::from_iter(zone..zone + usize::from(HOSTS)) };
-        let load = Load { system, workload, clients: CLIENTS, places, awaits_replica: layout.is_valkey() };
+        let clients = options.clients.get();
+        let load = Load { system, workload, clients, places, awaits_replica: layout.is_valkey() };
         load.with_backlog(backlog, |backlog| match workload.driver {
-            Driver::BullMq => bullmq.run(&load, backlog, options.duration),
+            Driver::BullMq => libraries.bullmq(&load, backlog, options.duration),
+            Driver::SharedConnection => libraries.shared_connection(&load, options.duration),
             _ => load.run(Length::Time(options.duration)),
         })
     };

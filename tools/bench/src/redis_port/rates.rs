@@ -39,7 +39,7 @@ pub(super) fn run(options: &Options, workloads: &[&Workload]) -> Fallible<String
     let has_strings = workloads.iter().any(|workload| matches!(workload.driver, Driver::Strings(_)));
     let added_by = |workload: &&Workload| match workload.driver {
         // With the warm-up of each turn, a measurement takes less than twice its duration.
-        Driver::Own => workload.added_bytes(*duration * 2 * common.runs.get()),
+        Driver::Own | Driver::SharedConnection => workload.added_bytes(*duration * 2 * common.runs.get()),
         Driver::Strings(_) => 0,
         Driver::Hashes => DATA_BYTES,
         Driver::BullMq => queues::added_bytes(*duration) * u64::from(common.runs.get()),

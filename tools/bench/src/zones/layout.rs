@@ -76,19 +76,12 @@ impl Layout {
         first..first + if self.sites == Some(Sites::Far) { PORTS } else { 0 }
     }
 
-    /// Starts the layout number `index`, fills it, and only then enables keyspace notifications. Daemons are always
-    /// durable. Valkey's two storage modes have different ports, so that both can run.
-    pub(super) fn start(
-        &self,
-        index: u16,
-        durable: bool,
-        fill: Fill,
-        limit_mib: u64,
-    ) -> Fallible<Box<dyn System>> {
-        let port = FIRST_PORT + index * PORTS + if durable { 0 } else { HOSTS };
+    /// Starts the layout number `index`, fills it, and only then enables keyspace notifications. All servers are durable.
+    pub(super) fn start(&self, index: u16, fill: Fill, limit_mib: u64) -> Fallible<Box<dyn System>> {
+        let port = FIRST_PORT + index * PORTS;
         let setup = Setup { hosts: Hosts::Zones, servers: self.servers, ..Setup::new(SCRATCH, port) };
         let system: Box<dyn System> = match self.variant {
-            None => Box::new(Valkey::start(durable, setup)?),
+            None => Box::new(Valkey::start(true, setup)?),
             Some(variant) => {
                 let daemons = Daemons::start(variant, setup.with_memory_limit(limit_mib))?;
                 self.configure(&daemons)?;
@@ -145,7 +138,7 @@ impl Layout {
     /// Valkey's version, or how the cluster is divided now.
     pub(super) fn describe(&self, system: &dyn System) -> Fallible<String> {
         if self.is_valkey() {
-            return Ok(format!("{}, synced with WAIT 1; asynchronous for bullmq", system.name()));
+            return Ok(format!("{}, synced, with WAIT 1 except in shared-multi", system.name()));
         }
         let replicas = |status: &Status| {
             partitions(status).flat_map(|group| &group.replicas).filter(|it| it.node == status.node).count()
