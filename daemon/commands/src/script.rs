@@ -251,33 +251,38 @@ impl Batch {
 
     /// Adds a sequence of as many of the calls as fit, and returns their number. The calls get their declared keys and
     /// the `undeclared` ones.
+    ///
+    /// The first call and its data must travel in any case, so they take no room from the further calls. Otherwise calls
+    /// that share a large key would each need a batch, and each batch would carry that key again.
     pub fn add<'a>(
         &mut self,
         buffer: &WriteBuffer,
-        mut undeclared: impl Iterator<Item = &'a Bytes>,
+        undeclared: impl Iterator<Item = &'a Bytes>,
         mut calls: impl Iterator<Item = Call>,
     ) -> usize {
         let mut part = WriteBuffer::journaled(buffer.limits);
         let mut added = Vec::new();
         part.outbox = buffer.outbox.emptied();
         part.uses = buffer.uses.emptied();
-        if buffer.limits.policy().runs_long_scripts {
-            // These are most of the keys, and a buffer takes keys fastest in ascending order.
-            undeclared.by_ref().for_each(|key| _ = part.borrow_key(buffer, key));
-        }
-        while self.bytes < batch_bytes(&buffer.limits)
+        // These may be most of the keys, and a buffer takes keys fastest in ascending order.
+        let undeclared_bytes: usize = undeclared.map(|key| part.borrow_key(buffer, key)).sum();
+        let mut bytes_max = batch_bytes(&buffer.limits);
+        while self.bytes < bytes_max
             && let Some(call) = calls.next()
         {
+            let before = self.bytes;
             self.sources.entry(call.hash).or_insert_with(|| {
                 self.bytes += call.source.len();
                 call.source.clone()
             });
             self.bytes += call.keys.iter().map(|key| part.borrow_key(buffer, key)).sum::<usize>();
             self.bytes += size_of::<Call>() + size_of_words(&call.keys) + size_of_words(&call.arguments);
+            if added.is_empty() {
+                bytes_max += self.bytes - before;
+            }
             added.push(call);
         }
-        self.bytes += undeclared.map(|key| part.borrow_key(buffer, key)).sum::<usize>();
-        self.bytes += part.borrow_listings(buffer);
+        self.bytes += undeclared_bytes + part.borrow_listings(buffer);
         if buffer.limits.policy().runs_long_scripts {
             // The scripts of other optimistic transactions must not wait for these.
             self.bytes = self.bytes.max(BATCH_BYTES_MAX);
@@ -508,8 +513,8 @@ impl Scope {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
+    use crate::buffer::Entry;
 
     pub(crate) fn call(argument_bytes: usize) -> Call {
         let context = Context {
@@ -540,6 +545,22 @@ mod tests {
             .map(call)
             .map(|call| (call.time_limit().as_millis(), call.memory_limit() >> 20));
         assert_eq!(limits, [(100, 32), (1124, 96), (1124, 96)]);
+    }
+
+    #[test]
+    fn calls_that_share_a_large_key_share_a_batch_and_calls_with_their_own_do_not() {
+        let mut buffer = WriteBuffer::default();
+        let keys = ["a", "b", "c", "d"].map(Bytes::from);
+        let entry = Entry { value: vec![0; 2 * BATCH_BYTES_MAX].into(), ..Entry::default() };
+        for key in &keys {
+            buffer.load_read(key, Some(entry.clone()), None, true);
+        }
+        let added = |keys: [&Bytes; 4]| {
+            let calls = keys.map(|key| Call { keys: vec![key.clone()], ..call(0) });
+            Batch::default().add(&buffer, std::iter::empty(), calls.into_iter())
+        };
+        assert_eq!(added([&keys[0]; 4]), 4);
+        assert_eq!(added(keys.each_ref()), 2);
     }
 
     #[test]
