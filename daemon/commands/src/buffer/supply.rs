@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Cell, Draft, Entry, Needs, Stored, WriteBuffer};
+use super::{Cell, Draft, Entry, Misses, Needs, Stored, WriteBuffer};
 use crate::protocol::Reply;
 
 /// The keys and rows that were read for a suspended script. The default is empty, and makes the script guess.
@@ -83,7 +83,7 @@ impl WriteBuffer {
     pub(crate) fn run_supplied(
         &mut self,
         command: impl Fn(&mut Self) -> Reply,
-        mut read: impl FnMut(&mut Self, &Needs) -> bool,
+        mut read: impl FnMut(&mut Self, &Misses) -> bool,
     ) -> Reply {
         let earlier = std::mem::take(&mut self.misses);
         let writes = self.writes;
@@ -92,7 +92,7 @@ impl WriteBuffer {
         loop {
             let reply = command(self);
             let missed = std::mem::take(&mut self.misses);
-            if missed.needs.is_empty() || self.writes != writes || !read(self, &missed.needs) {
+            if missed.needs.is_empty() || self.writes != writes || !read(self, &missed) {
                 self.misses = earlier;
                 self.misses.merge(missed);
                 return reply;

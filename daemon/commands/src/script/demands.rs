@@ -29,6 +29,8 @@ pub struct Quota {
     pub script: usize,
     /// The number of demands that remain.
     pub demands: u32,
+    /// Whether to demand only what cannot be guessed. Without that data, the whole pass would be void.
+    pub prefers_guesses: bool,
 }
 
 fn attempt(op: &Op, buffer: &mut WriteBuffer) -> Reply {
@@ -62,10 +64,16 @@ impl Quota {
             return attempt(op, buffer);
         }
         // A write cannot be undone, so its keys are read before it runs.
-        if op.writes() {
+        if op.writes() && !self.prefers_guesses {
             self.read(buffer, &lacking(op, buffer), supplier);
         }
-        buffer.run_supplied(|buffer| attempt(op, buffer), |buffer, needs| self.read(buffer, needs, supplier))
+        buffer.run_supplied(
+            |buffer| attempt(op, buffer),
+            |buffer, missed| {
+                (missed.has_interrupted || !self.prefers_guesses)
+                    && self.read(buffer, &missed.needs, supplier)
+            },
+        )
     }
 
     /// Returns whether data was added to the buffer.
@@ -78,5 +86,38 @@ impl Quota {
         self.demands = if is_supplied { self.demands - 1 } else { 0 };
         buffer.take_supply(supply);
         is_supplied
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::rc::Rc;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::script::tests::call;
+
+    /// The number of demands that a command makes for an unread key.
+    fn demands_of(command: &str, prefers_guesses: bool) -> u32 {
+        let mut scope = call(0).scope;
+        scope.quota = Quota { demands: 8, prefers_guesses, ..Quota::default() };
+        let count = Rc::new(Cell::new(0));
+        let counted = Rc::clone(&count);
+        let supplier = move |_| {
+            counted.set(counted.get() + 1);
+            Supply::default()
+        };
+        let words = Vec::from_iter(command.split(' ').map(|word| Bytes::from(word.to_owned())));
+        scope.call_with(&words, &supplier);
+        count.get()
+    }
+
+    #[test]
+    fn a_script_that_prefers_guesses_demands_only_what_would_void_the_pass() {
+        let commands = ["get k", "incr k", "setrange k 500000 x"];
+        assert_eq!(commands.map(|command| demands_of(command, false)), [1, 1, 1]);
+        assert_eq!(commands.map(|command| demands_of(command, true)), [0, 0, 1]);
     }
 }

@@ -102,14 +102,13 @@ impl Txn {
             ..PASSES_BEFORE_IMITATION => Guessing::Absence,
             _ => Guessing::Imitation,
         };
-        let allowed = if may_demand { self.demands_allowed() } else { 0 };
+        let demands = if may_demand { self.demands_allowed() } else { 0 };
         let mut hashes = BTreeSet::new();
         let prepared = |(script, (call, seed)): (usize, (&Call, u64))| {
             let mut call = call.clone();
             // Further calls of a script guess at first, so that one read serves the misses of all.
-            let demands =
-                if hashes.insert(call.hash) || guessing == Guessing::Imitation { allowed } else { 0 };
-            call.scope.quota = Quota { txn: self.id, script, demands };
+            let prefers_guesses = !hashes.insert(call.hash) && guessing != Guessing::Imitation;
+            call.scope.quota = Quota { txn: self.id, script, demands, prefers_guesses };
             call.scope.context.unix_ms = unix_ms;
             call.scope.seed = seed;
             call.scope.guessing = guessing;

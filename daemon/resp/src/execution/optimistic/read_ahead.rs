@@ -1,8 +1,8 @@
 //! Widens one script's demand to the later calls of that script in its optimistic transaction.
 //!
 //! Suspending a script costs about as much as a whole run of a job queue's script. At first, therefore, only a
-//! transaction's first call of each script makes demands. The other calls guess, and most of them miss no key, because
-//! the transaction reads ahead for the names that they will probably build.
+//! transaction's first call of each script demands all that it misses. The other calls guess what they can, and most of
+//! them miss no key, because the transaction reads ahead for the names that they will probably build.
 
 use bytes::Bytes;
 use haystack_commands::buffer::Needs;
