@@ -13,6 +13,7 @@ mod groups;
 mod history;
 mod keys;
 mod link;
+mod parser;
 mod remote;
 mod reply;
 mod report;

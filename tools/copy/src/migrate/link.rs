@@ -1,14 +1,15 @@
-//! One network connection to Redis. The `redis` crate's own lacks the TLS options, so only its parser is used.
+//! One network connection to Redis. The `redis` crate's own lacks the TLS options, so only its types are used.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use redis::{Cmd, FromRedisValue as _, InfoDict, Parser, RedisError, RedisResult, Value, cmd};
+use redis::{Cmd, FromRedisValue as _, InfoDict, RedisError, RedisResult, Value, cmd};
 use rustls::StreamOwned;
 
 use super::access::Access;
+use super::parser::Parser;
 use super::url::Address;
 use crate::signals::has_stop_signal;
 
@@ -19,18 +20,25 @@ pub(super) const TRANSIENT_CODES: [&str; 8] =
 /// The name of a follower's connections in `CLIENT LIST`.
 pub(super) const FOLLOWER_NAME: &str = "haystackctl-follow";
 
+/// The most bytes of replies that one system call reads.
+const READ_BYTES: usize = 64 << 10;
+
 trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
-/// Repeats a read that a signal has interrupted. The kernel does not, on a socket with a timeout (signal(7)), and the
-/// parser would give up the connection.
+/// Repeats a read that a signal has interrupted, unless the command is to stop. The kernel does not, on a socket with a
+/// timeout (signal(7)), and the standard library does in some calls only.
 struct Resuming<R>(R);
 
 impl<R: Read> Read for Resuming<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.0.read(buffer) {
-                Err(error) if error.kind() == io::ErrorKind::Interrupted && !has_stop_signal() => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                    if has_stop_signal() {
+                        return Err(io::Error::other(error));
+                    }
+                }
                 result => return result,
             }
         }
@@ -38,7 +46,7 @@ impl<R: Read> Read for Resuming<R> {
 }
 
 pub(super) struct Link {
-    stream: Box<dyn Stream>,
+    stream: BufReader<Resuming<Box<dyn Stream>>>,
     parser: Parser,
     /// This end of a TCP connection.
     local: Option<SocketAddr>,
@@ -70,7 +78,8 @@ impl Link {
         if let Some(tls) = &access.tls {
             stream = Box::new(StreamOwned::new(tls.session(host)?, stream));
         }
-        Ok(Self { stream, parser: Parser::new(), local })
+        let stream = BufReader::with_capacity(READ_BYTES, Resuming(stream));
+        Ok(Self { stream, parser: Parser::default(), local })
     }
 
     /// Whether the server sees this connection under its own address, so that no tunnel or translation lies between.
@@ -121,12 +130,13 @@ impl Link {
     }
 
     pub(super) fn send(&mut self, packed: &[u8]) -> RedisResult<()> {
-        Ok(self.stream.write_all(packed).and_then(|()| self.stream.flush())?)
+        let Resuming(stream) = self.stream.get_mut();
+        Ok(stream.write_all(packed).and_then(|()| stream.flush())?)
     }
 
     /// Waits for one reply or message. An error reply that concerns the whole server is an error.
     pub(super) fn receive(&mut self) -> RedisResult<Value> {
-        match self.parser.parse_value(Resuming(&mut self.stream))? {
+        match self.parser.read(&mut self.stream)? {
             Value::ServerError(error)
                 if error.code() == "NOAUTH" || TRANSIENT_CODES.contains(&error.code()) =>
             {
