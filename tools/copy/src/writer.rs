@@ -28,7 +28,7 @@ use pipeline::{Pipe, Pipeline, Window};
 use unacked::Unacked;
 
 /// The limits for transactions. Other clients' requests queue behind them.
-const WINDOW: Window = Window { records: 256, bytes: 2 << 20 };
+const WINDOW: Window = Window { records: 2048, bytes: 2 << 20 };
 /// The length of one wait for a reply. The client enforces each request's timeout.
 const WAIT: Duration = Duration::from_secs(10);
 /// The most collections that may lack their last record at one time.

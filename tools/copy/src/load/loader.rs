@@ -211,11 +211,11 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
     }
 
     fn note_ended(&mut self) {
+        if self.strings.ended.iter().any(|(_, _, outcome)| matches!(outcome, Outcome::Written { .. })) {
+            self.note_silence();
+            self.last = Some(now());
+        }
         while let Some(((number, span), Flight { record, .. }, outcome)) = self.strings.ended.pop_front() {
-            if matches!(outcome, Outcome::Written { .. }) {
-                self.note_silence();
-                self.last = Some(now());
-            }
             if !matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(..) | Outcome::NotSent) {
                 self.report.input_bytes += span;
             }

@@ -10,7 +10,8 @@ use haystack_wire::message::data::{Transaction, Verdict};
 use super::flight::{Flight, Step, settled};
 use crate::fate::Fate;
 
-/// A bundle takes no further record once it has this many, or this many bytes. Other clients' requests queue behind it.
+/// A bundle takes no further record once it has this many, or this much memory, which also limits the rows. Other
+/// clients' requests queue behind it.
 const RECORDS_MAX: usize = 1000;
 const BYTES_MAX: usize = 256 << 10;
 
@@ -42,7 +43,7 @@ impl<'a, T> Bundle<'a, T> {
 
     /// Adds a record that [may share](Flight::may_share) a transaction.
     pub(super) fn push(&mut self, tag: T, flight: Flight<'a>) {
-        self.bytes += flight.record.bytes();
+        self.bytes += flight.record.memory();
         self.flights.push((tag, flight));
     }
 

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::Hash;
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_client::core::data::Request;
 use haystack_client::{Answer, Connection, Error, OpId};
 use haystack_wire::ids::Slot;
 use haystack_wire::slot::slot_of;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Outcome;
 use super::bundle::{Bundle, Next};
@@ -65,8 +65,8 @@ pub(crate) struct Pipeline<'a, P: Pipe, T> {
     bundles: HashMap<P::Id, Bundle<'a, T>>,
     /// The records that have started since the last poll, and may share a bundle.
     unsent: Vec<(T, Flight<'a>)>,
-    /// The keys of all these records.
-    keys: HashSet<Bytes>,
+    /// The hashes of the keys of all these records. They differ, since an equal one [delays](Self::delays) a record.
+    keys: HashSet<u64>,
     bytes: usize,
     written: u64,
     /// Set by the first failure that is not specific to a record. Nothing is retried after it.
@@ -106,14 +106,14 @@ impl<'a, P: Pipe, T: Copy + Ord> Pipeline<'a, P, T> {
         self.keys.len() >= self.window.records || self.bytes >= self.window.bytes
     }
 
-    /// Whether the record's key is in flight. It must then wait, because concurrent writes are unordered.
+    /// Whether the record's key may be in flight. It must then wait, because concurrent writes are unordered.
     pub(crate) fn delays(&self, record: &Record) -> bool {
-        self.keys.contains(&record.key)
+        self.keys.contains(&xxh3_64(&record.key))
     }
 
     /// Starts to write a record, unless it already has an `outcome`.
     pub(crate) fn start(&mut self, tag: T, flight: Flight<'a>, outcome: Option<Outcome>) {
-        self.keys.insert(flight.record.key.clone());
+        self.keys.insert(xxh3_64(&flight.record.key));
         self.bytes += flight.record.bytes();
         match outcome {
             None if self.uses_bundles && flight.may_share() => self.unsent.push((tag, flight)),
@@ -224,7 +224,7 @@ impl<'a, P: Pipe, T: Copy + Ord> Pipeline<'a, P, T> {
     }
 
     fn end(&mut self, tag: T, flight: Flight<'a>, outcome: Outcome) {
-        self.keys.remove(&flight.record.key);
+        self.keys.remove(&xxh3_64(&flight.record.key));
         self.bytes -= flight.record.bytes();
         self.written += u64::from(matches!(outcome, Outcome::Written { .. }));
         self.is_stopped |= matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(..));
