@@ -112,7 +112,7 @@ pub(crate) fn absent(connection: &mut Connection, keys: &[Bytes]) -> Result<Vec<
 pub(crate) fn versions(connection: &mut Connection, keys: &[Bytes]) -> Result<Vec<Option<Version>>, Error> {
     let mut versions = Vec::new();
     for keys in batches(keys, Bytes::len) {
-        for (key, state) in keys.iter().zip(fetch_heads(connection, keys, &[Selector::Look])?) {
+        for (key, state) in keys.iter().zip(fetch_heads(connection, keys)?) {
             versions.push(
                 match if matches!(state, State::Unread) { inspect(connection, key)? } else { state } {
                     State::Absent => None,
@@ -145,29 +145,11 @@ pub(crate) fn find_locks(connection: &mut Connection, keys: &[Bytes]) -> Result<
 }
 
 /// Fetches keys without their values and rows.
-fn fetch_heads(
-    connection: &mut Connection,
-    keys: &[Bytes],
-    selections: &[Selector],
-) -> Result<Vec<State>, Error> {
+fn fetch_heads(connection: &mut Connection, keys: &[Bytes]) -> Result<Vec<State>, Error> {
     fetch_with(connection, keys.iter(), |positions| {
         let keys = positions.iter().map(|at| Wanted { key: keys[*at].clone(), needs_value: false }).collect();
-        Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: selections.to_vec() })
+        Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: vec![Selector::Look] })
     })
-}
-
-/// The dates of those keys whose expiry was set as one.
-pub(crate) fn dates(connection: &mut Connection, keys: &[Bytes]) -> Result<HashMap<Bytes, Date>, Error> {
-    let mut dates = HashMap::new();
-    for keys in batches(keys, Bytes::len) {
-        let states = fetch_heads(connection, keys, &[Selector::Look, Selector::Dates])?;
-        for (key, state) in keys.iter().zip(states) {
-            if let State::String(item) | State::Collection(item, _) = state {
-                dates.extend(item.date.map(|date| (key.clone(), date)));
-            }
-        }
-    }
-    Ok(dates)
 }
 
 /// The type of the collection that a key holds now, or `None` if it holds none.
@@ -213,9 +195,9 @@ fn finish(
         State::String(item) => (item, vec![None]),
         State::Collection(item, excerpt) => match whole(excerpt) {
             Some(part) => (item, part.split().into_iter().map(Some).collect()),
-            None => return read_frozen(connection, key, visit),
+            None => return read_frozen(connection, key, item.date, visit),
         },
-        State::Unread => return read_frozen(connection, key, visit),
+        State::Unread => return read_frozen(connection, key, None, visit),
     };
     let version = item.version;
     let listed = Listed { key: key.clone(), item };
@@ -290,6 +272,7 @@ fn request<'a>(wanted: impl Iterator<Item = (&'a Bytes, Option<&'a Head>)>) -> R
         }
         keys.push(Wanted { key: key.clone(), needs_value: true });
     }
+    selections.push(Selector::Dates);
     Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections })
 }
 
@@ -312,7 +295,13 @@ fn states(outcome: Result<Answer, Error>) -> Result<Vec<State>, Error> {
     Ok(keys.into_iter().zip(0..).map(state).collect())
 }
 
-fn read_frozen(connection: &mut Connection, key: &Bytes, visit: Visit<'_>) -> Result<(), ReadError> {
+/// Reads a key whose head had this `date`. A frozen state does not tell it.
+fn read_frozen(
+    connection: &mut Connection,
+    key: &Bytes,
+    date: Option<Date>,
+    visit: Visit<'_>,
+) -> Result<(), ReadError> {
     let timeout = connection.timeout();
     let mut spool = Spool::new();
     let mut version = UNCOMMITTED;
@@ -348,7 +337,10 @@ fn read_frozen(connection: &mut Connection, key: &Bytes, visit: Visit<'_>) -> Re
     }
     drop(driver);
     for batch in spool.batches()? {
-        batch?.into_iter().try_for_each(|record| visit(aged(record, frozen_at), version))?;
+        for record in batch? {
+            let date = record.ttl_ms.and(date);
+            visit(aged(Record { date, ..record }, frozen_at), version)?;
+        }
     }
     Ok(())
 }

@@ -25,6 +25,8 @@ pub(crate) struct Digest {
     /// `None` for a string.
     pub(crate) kind: Option<Type>,
     pub(crate) length: u64,
+    /// The bytes of a string, or of a collection's rows.
+    pub(super) bytes: u64,
     /// The sum of the hashes of the elements. The hash of a list's element includes its position.
     sum: u64,
     /// The like for a stream's consumer groups. The times of consumers are left out, because Redis cannot set them.
@@ -67,6 +69,7 @@ impl Digest {
         self.deadline_ms = record.ttl_ms.map(|ms| ms.min(HORIZON_MS));
         self.date = record.date;
         self.is_whole = record.is_last();
+        self.bytes += (record.bytes() - record.key.len()) as u64;
         let Some(part) = &record.part else { return self.sum = hash_string(&record.value) };
         let elements = elements_of(part);
         self.kind = Some(part.kind);

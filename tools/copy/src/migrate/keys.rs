@@ -1,36 +1,36 @@
 //! Reads keys from Redis as records.
 //!
-//! Two pipelines find the keys' types and sizes. Small keys are then read whole, many in one pipeline, and large ones
-//! in pages, so that neither this process nor the source buffers much.
+//! The keys' types and [sizes] come first. Small keys are then read whole, many in one pipeline, and large ones in pages,
+//! so that neither this process nor the source buffers much. Each page is followed by its key's [expiry].
+
+mod expiry;
+mod sizes;
 
 use std::time::Instant;
 
 use bytes::Bytes;
 use haystack_elements::{Element, elements_of, parse_id, part_of};
 use haystack_wire::database::{Database, reserved_prefix};
-use haystack_wire::layout::part::{PART_BYTES_MAX, PART_ROWS_MAX, Part};
+use haystack_wire::layout::part::Part;
 use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::layout::stream::Metadata;
 use haystack_wire::message::client::KEY_LIMIT;
-use haystack_wire::message::data::{Date, TTL_MAX_MS};
 use haystack_wire::message::rows::Type;
 use haystack_wire::unlisted_variant;
 use redis::{Cmd, FromRedisValue as _, Value};
 
+use super::digest::Digest;
 use super::groups::Groups;
-use super::reply::{Facts, decode};
+use super::reply::decode;
 use super::report::{Cause, Problem};
-use super::server::{Features, Server, command};
+use super::server::{Server, command};
 use crate::clock::{now, unix_ms};
 use crate::failure::Failure;
 use crate::lines::Record;
+use expiry::Lifetime;
 
 /// The approximate size of the replies to one pipeline.
 const PIPELINE_BYTES: u64 = 4 << 20;
-/// The assumed size of an element, if the source does not support `MEMORY USAGE`.
-const ELEMENT_BYTES_GUESS: u64 = 1024;
-/// The memory that an element takes here beyond its bytes.
-const ELEMENT_OVERHEAD: u64 = 128;
 /// The codes of the errors that a server gives only for a command that it knows.
 const KEY_CODES: [&str; 4] = ["NOPERM", "WRONGTYPE", "MOVED", "ASK"];
 
@@ -60,6 +60,8 @@ struct Reading {
     kind: Option<Type>,
     /// The bytes of a string, or the elements of a collection, before the read.
     length: u64,
+    /// Whether the type and length are those of a copy, and were not measured. The read then ends just beyond that length.
+    is_presumed: bool,
     /// The expected memory of one reply.
     bytes: u64,
     /// The number of elements per page, or `None` if one command reads them all.
@@ -81,15 +83,45 @@ impl Reader {
         &self,
         server: &mut Server,
         names: &[Bytes],
-        mut visit: impl FnMut(Batch) -> Result<(), Failure>,
+        visit: impl FnMut(Batch) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let mut batch = Batch::default();
-        let mut pending = self.measure(server, names, &mut batch)?;
+        let pending = self.measure(server, names, &mut batch)?;
+        self.read_sized(server, pending, batch, visit)
+    }
+
+    /// Like [`Self::read`], with fewer commands, for keys that probably equal these copies. What it yields about any other
+    /// key, including a problem, only shows that the key differs from its copy.
+    pub(super) fn read_expecting<'a>(
+        &self,
+        server: &mut Server,
+        copies: impl Iterator<Item = (Bytes, &'a Digest)>,
+        visit: impl FnMut(Batch) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut pending = Vec::new();
+        let mut others = Vec::new();
+        for (name, copy) in copies {
+            match Reading::presume(&name, copy).filter(|_| self.check_name(&name).is_ok()) {
+                Some(key) => pending.push(key),
+                None => others.push(name),
+            }
+        }
+        let mut batch = Batch::default();
+        pending.extend(self.measure(server, &others, &mut batch)?);
+        self.read_sized(server, pending, batch, visit)
+    }
+
+    fn read_sized(
+        &self,
+        server: &mut Server,
+        mut pending: Vec<Reading>,
+        mut batch: Batch,
+        mut visit: impl FnMut(Batch) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         // Servers before Redis 7.4 and Valkey 9 have no field expiry, and do not know this command.
         let probe = pending.iter().find(|key| key.kind == Some(Type::Hash));
         let probe = server.run(probe.map(|key| command("HPTTL", &key.name, &["FIELDS", "1", ""])))?;
-        let has_field_expiry =
-            !matches!(&probe[..], [Value::ServerError(error)] if !KEY_CODES.contains(&error.code()));
+        let has_field_expiry = !probe.iter().any(is_unknown_command);
         loop {
             let mut keys = Vec::new();
             let mut bytes = 0;
@@ -109,62 +141,9 @@ impl Reader {
         }
     }
 
-    /// Gives the keys that expire their exact dates. Servers before Redis 7 do not tell them.
-    fn find_dates(&self, server: &mut Server, records: &mut [Record]) -> Result<(), Failure> {
-        let expiring = Vec::from_iter(records.iter_mut().filter(|it| it.ttl_ms.is_some() && it.is_last()));
-        let ask = |key: &Bytes| {
-            ["PEXPIRETIME", "PTTL", "PEXPIRETIME"].map(|it| command(it, Database::split(key).1, &[]))
-        };
-        let replies = server.run(expiring.iter().flat_map(|it| ask(&it.key)))?;
-        for (record, replies) in expiring.into_iter().zip(replies.as_chunks::<3>().0) {
-            // A renewal must not pair its date with the old time to live, so that is read between two equal dates.
-            if let [Value::Int(date @ 1..), Value::Int(ttl @ 0..), again] = replies
-                && *again == Value::Int(*date)
-            {
-                record.ttl_ms = Some(ttl.unsigned_abs().min(TTL_MAX_MS) + self.elapsed_ms());
-                record.date = Date::new(date.unsigned_abs());
-            }
-        }
-        Ok(())
-    }
-
     /// The milliseconds since [`Self::origin`].
     pub(super) fn elapsed_ms(&self) -> u64 {
         (now() - self.origin).as_millis() as u64
-    }
-
-    fn measure(
-        &self,
-        server: &mut Server,
-        names: &[Bytes],
-        batch: &mut Batch,
-    ) -> Result<Vec<Reading>, Failure> {
-        let mut keys = Vec::new();
-        for (name, reply) in
-            names.iter().zip(server.run(names.iter().map(|name| command("TYPE", name, &[])))?)
-        {
-            match self.classify(name, reply) {
-                Ok(key) => keys.extend(key),
-                Err(problem) => batch.problems.push((self.database.key(name), problem)),
-            }
-        }
-        let mut replies = server.run(keys.iter().flat_map(Reading::size_commands))?.into_iter();
-        let features = server.features();
-        keys.retain_mut(|key| {
-            let length = replies.next();
-            let memory = key.kind.and_then(|_| replies.next());
-            // Only a stream answers with an error once it has vanished. The verification judges its absence.
-            if key.kind == Some(Type::Stream) && replies.next() == Some(Value::Int(0)) {
-                return false;
-            }
-            let sized = key.set_size(length.unwrap_or(Value::Nil), memory, features);
-            if self.skips_entries {
-                key.skip_entries();
-            }
-            let sized = sized.and_then(|()| self.check_size(key.kind.map_or(key.bytes as usize, |_| 0)));
-            sized.map_err(|problem| batch.problems.push((self.database.key(&key.name), problem))).is_ok()
-        });
-        Ok(keys)
     }
 
     /// Fails if the cluster cannot store a key with this name.
@@ -176,19 +155,6 @@ impl Reader {
             return Err(Cause::Name.with(format!("the maximum is {limit} bytes")));
         }
         Ok(())
-    }
-
-    fn classify(&self, name: &Bytes, reply: Value) -> Result<Option<Reading>, Problem> {
-        self.check_name(name)?;
-        let text: String = decode(reply)?;
-        match (Type::ALL.into_iter().find(|kind| kind.name() == text), &*text) {
-            (_, "none") => Ok(None),
-            (kind, _) if self.skips_entries && kind != Some(Type::Stream) => Ok(None),
-            (kind @ Some(_), _) | (kind, "string") => {
-                Ok(Some(Reading { name: name.clone(), kind, ..Reading::default() }))
-            }
-            _ => Err(Cause::Module.with(text)),
-        }
     }
 
     fn check_size(&self, bytes: usize) -> Result<(), Problem> {
@@ -207,21 +173,11 @@ impl Reader {
         mut keys: Vec<Reading>,
         batch: &mut Batch,
     ) -> Result<Vec<Reading>, Failure> {
-        let commands = keys.iter().flat_map(|key| [key.page_command(), command("PTTL", &key.name, &[])]);
-        let mut replies = server.run(commands)?.into_iter();
-        let elapsed_ms = self.elapsed_ms();
+        let mut replies = self.ask_for_pages(server, &keys)?.into_iter();
         keys.retain_mut(|key| {
-            let [page, ttl] = [(); 2].map(|()| replies.next().unwrap_or(Value::Nil));
-            let added = decode::<i64>(ttl).and_then(|ttl| match ttl {
-                // The key has expired or was deleted.
-                -2 => Ok(false),
-                _ => self.add_page(
-                    key,
-                    page,
-                    u64::try_from(ttl).ok().map(|ms| ms.min(TTL_MAX_MS) + elapsed_ms),
-                    batch,
-                ),
-            });
+            let Some((page, lifetime)) = replies.next() else { return false };
+            let added =
+                lifetime.and_then(|it| it.map_or(Ok(false), |it| self.add_page(key, page, it, batch)));
             added.map_err(|problem| batch.problems.push((self.database.key(&key.name), problem))) == Ok(true)
         });
         Ok(keys)
@@ -232,7 +188,7 @@ impl Reader {
         &self,
         reading: &mut Reading,
         page: Value,
-        ttl_ms: Option<u64>,
+        Lifetime { ttl_ms, date }: Lifetime,
         batch: &mut Batch,
     ) -> Result<bool, Problem> {
         let key = self.database.key(&reading.name);
@@ -240,7 +196,7 @@ impl Reader {
             let value =
                 decode::<Option<Vec<u8>>>(page)?.ok_or_else(|| Cause::Changed.with("it has no value"))?;
             batch.problems.extend(reading.shortfall(value.len()).map(|problem| (key.clone(), problem)));
-            batch.records.push(Record { ttl_ms, ..Record::string(key, value.into()) });
+            batch.records.push(Record { ttl_ms, date, ..Record::string(key, value.into()) });
             return Ok(false);
         };
         let (elements, is_last) = match reading.groups.as_mut().filter(|groups| !groups.is_complete()) {
@@ -268,75 +224,23 @@ impl Reader {
             return Ok(!is_last);
         }
         reading.read += elements.len() as u64;
+        if reading.is_presumed && reading.read > reading.length {
+            return Err(Cause::Changed.into());
+        }
         let part = part_of(kind, reading.offset, &groups, elements, reading.stream, is_last)
             .map_err(|why| Cause::TooLarge.with(why))?;
         reading.offset = part.end();
-        batch.records.push(Record { ttl_ms, part: Some(part.into()), ..Record::string(key, Bytes::new()) });
+        batch.records.push(Record {
+            ttl_ms,
+            date,
+            part: Some(part.into()),
+            ..Record::string(key, Bytes::new())
+        });
         Ok(!is_last)
     }
 }
 
 impl Reading {
-    /// A command for the length and, for a collection, a command for the memory. A stream is also looked up.
-    fn size_commands(&self) -> impl Iterator<Item = Cmd> {
-        let length = match self.kind {
-            None => "STRLEN",
-            Some(Type::Hash) => "HLEN",
-            Some(Type::List) => "LLEN",
-            Some(Type::Set) => "SCARD",
-            Some(Type::SortedSet) => "ZCARD",
-            Some(Type::Stream) => "XINFO STREAM",
-            _ => unlisted_variant(),
-        };
-        [length]
-            .into_iter()
-            .chain(self.kind.map(|_| "MEMORY USAGE"))
-            .chain((self.kind == Some(Type::Stream)).then_some("EXISTS"))
-            .map(|verb| command(verb, &self.name, &[]))
-    }
-
-    fn set_size(
-        &mut self,
-        mut length: Value,
-        memory: Option<Value>,
-        features: Features,
-    ) -> Result<(), Problem> {
-        if self.kind == Some(Type::Stream) {
-            let mut facts = Facts::new(length)?;
-            // Servers before Redis 7 report only the first of these three.
-            let [last_id, max_deleted_id] = ["last-generated-id", "max-deleted-entry-id"]
-                .map(|name| parse_id(&facts.take::<String>(name).unwrap_or_default()).unwrap_or_default());
-            self.stream =
-                Metadata { last_id, max_deleted_id, entries_added: facts.take("entries-added").unwrap_or(0) };
-            let has_groups = matches!(facts.take("groups")?, Value::Int(1..));
-            self.groups = has_groups.then(|| Groups::new(features.has_delivery_times));
-            length = facts.take("length")?;
-        }
-        let length = u64::from(decode::<u32>(length)?);
-        self.length = length;
-        self.bytes = length;
-        if let Some(memory) = memory {
-            let memory = decode::<u64>(memory).ok();
-            let element =
-                memory.map_or(ELEMENT_BYTES_GUESS, |bytes| bytes / length.max(1)) + ELEMENT_OVERHEAD;
-            let page = (2 * PART_BYTES_MAX as u64 / element).clamp(1, PART_ROWS_MAX as u64);
-            self.page = (length > page).then_some(page);
-            self.bytes = length.min(page) * element;
-            if self.groups.is_some() {
-                // A decoded reply takes several times the memory that Redis needs for a pending entry.
-                self.bytes += memory.unwrap_or(u64::MAX).min(PART_BYTES_MAX as u64) * 4;
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes the read of a stream's entries begin after the highest possible ID.
-    fn skip_entries(&mut self) {
-        self.length = 0;
-        self.page = None;
-        self.cursor = Some("+".to_owned());
-    }
-
     /// The problem if the key ends early with a last page of this length. Comparing two reads cannot find a source that
     /// truncates its replies.
     fn shortfall(&self, page: usize) -> Option<Problem> {
@@ -349,7 +253,12 @@ impl Reading {
     fn page_command(&self) -> Cmd {
         let key = &self.name;
         let cursor = self.cursor.as_deref().unwrap_or("0");
-        let Some(kind) = self.kind else { return command("GET", key, &[]) };
+        let kind = match self.kind {
+            Some(kind) => kind,
+            // The range includes its end, so a longer value gives one more byte.
+            None if self.is_presumed => return command("GETRANGE", key, &["0", &self.length.to_string()]),
+            None => return command("GET", key, &[]),
+        };
         if let Some(command) = self.groups.as_ref().and_then(|groups| groups.command(key)) {
             return command;
         }
@@ -390,6 +299,10 @@ impl Reading {
         };
         Ok((elements, is_last))
     }
+}
+
+fn is_unknown_command(reply: &Value) -> bool {
+    matches!(reply, Value::ServerError(error) if !KEY_CODES.contains(&error.code()))
 }
 
 fn parse_elements(kind: Type, reply: Value) -> Option<Vec<Element>> {
@@ -433,17 +346,4 @@ fn find_field_expiry(server: &mut Server, Batch { records, problems }: &mut Batc
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_module_type_is_reported_by_its_name() {
-        let reader =
-            Reader { database: Database::default(), value_limit: 1, origin: now(), skips_entries: false };
-        let problem = reader.classify(&"key".into(), Value::SimpleString("ReJSON-RL".into())).err();
-        assert_eq!(problem, Some(Cause::Module.with("ReJSON-RL")));
-    }
 }

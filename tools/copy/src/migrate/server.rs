@@ -26,6 +26,8 @@ const SCAN_COUNT: usize = 2048;
 const REDIRECT_PROBES: usize = 64;
 /// The most processes to remember for one address.
 const PROCESSES_MAX: usize = 64;
+/// The field of `INFO` that has the server's Unix time, in microseconds.
+pub(super) const CLOCK_FACT: &str = "server_time_usec";
 const RECONNECT_PERIOD: Duration = Duration::from_millis(100);
 
 /// Whether a server has a key.
@@ -50,6 +52,8 @@ pub(super) struct Features {
     pub(super) has_stream_counters: bool,
     /// `CLIENT NO-TOUCH`.
     pub(super) has_no_touch: bool,
+    /// `PEXPIRETIME`, and the clock in `INFO`.
+    pub(super) tells_dates: bool,
 }
 
 #[cfg(test)]
@@ -60,6 +64,7 @@ impl Features {
         has_absolute_expiry: true,
         has_stream_counters: true,
         has_no_touch: true,
+        tells_dates: true,
     };
 }
 
@@ -190,13 +195,16 @@ pub(super) struct Server {
     facts: InfoDict,
     /// Whether the latest pipeline was sent more than once.
     pub(super) has_resent: bool,
+    /// Whether the server has not kept the promise of [`Features::tells_dates`], as for a user without the right.
+    pub(super) refuses_dates: bool,
 }
 
 impl Server {
     pub(super) fn connect(endpoint: &Rc<Endpoint>, database: u32) -> Result<Self, Failure> {
         let endpoint = Rc::clone(endpoint);
         let facts = InfoDict::new("");
-        let mut server = Self { endpoint, link: None, database, facts, has_resent: false };
+        let mut server =
+            Self { endpoint, link: None, database, facts, has_resent: false, refuses_dates: false };
         server.exchange(&[], 0)?;
         Ok(server)
     }
@@ -225,6 +233,7 @@ impl Server {
             has_stream_counters: is_at_least([7, 0]),
             // A proxy that states no version may close the connection on a command that it lacks.
             has_no_touch: version.is_some() && is_at_least([7, 2]),
+            tells_dates: self.facts.contains_key(&CLOCK_FACT) && is_at_least([7, 0]),
         }
     }
 
@@ -249,8 +258,13 @@ impl Server {
 
     /// Sends commands as a pipeline, and returns one reply for each. A reply may be an error about its key.
     pub(super) fn run(&mut self, commands: impl IntoIterator<Item = Cmd>) -> Result<Vec<Value>, Failure> {
-        let packed: Vec<_> = commands.into_iter().map(|command| command.get_packed_command()).collect();
-        if packed.is_empty() { Ok(Vec::new()) } else { self.exchange(&packed.concat(), packed.len()) }
+        let mut packed = Vec::new();
+        let mut count = 0;
+        for command in commands {
+            command.write_packed_command(&mut packed);
+            count += 1;
+        }
+        if count == 0 { Ok(Vec::new()) } else { self.exchange(&packed, count) }
     }
 
     fn exchange(&mut self, packed: &[u8], count: usize) -> Result<Vec<Value>, Failure> {
@@ -396,8 +410,12 @@ impl Server {
 
 /// A command on one key. `verb` may include a subcommand.
 pub(super) fn command(verb: &str, key: &[u8], arguments: &[&str]) -> Cmd {
-    let mut command = Cmd::new();
-    command.arg(Vec::from_iter(verb.split(' '))).arg(key).arg(arguments);
+    let bytes = verb.len() + key.len() + arguments.iter().map(|it| it.len()).sum::<usize>();
+    let mut command = Cmd::with_capacity(3 + arguments.len(), bytes);
+    for word in verb.split(' ') {
+        command.arg(word);
+    }
+    command.arg(key).arg(arguments);
     command
 }
 

@@ -1,14 +1,16 @@
 //! What the passes of an import and of an export share.
 
+mod compare;
 mod compatibility;
 mod export;
+mod filter;
 mod follow;
 mod import;
 mod locks;
 mod mirror;
 mod verify;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,13 +18,11 @@ use haystack_client::{BlockingClient, Connection, Entry, ListOptions};
 use haystack_wire::database::Database;
 
 use super::databases::Size;
-use super::digest::{Digest, EXPIRY_TOLERANCE_MS, difference};
 use super::direction::Direction;
-use super::evictions::{ClusterEvictions, RedisEvictions};
-use super::keys::{Batch, Reader};
+use super::evictions::ClusterEvictions;
+use super::keys::Reader;
 use super::remote::Shard;
-use super::report::{Cause, Report};
-use super::server::{Presence, Server};
+use super::report::Report;
 use super::{Migration, history};
 use crate::clock::{now, unix_ms};
 use crate::collections::reader::{self, ReadError, Visit};
@@ -100,25 +100,6 @@ impl<'a> Transfer<'a> {
         self.report
     }
 
-    /// Reports the copied keys that the source has deleted since, which the verification would take for extra keys.
-    fn find_deleted(&mut self, shard: &Shard<'_>, database: Database, names: Spool) -> Result<(), Failure> {
-        let mut server = shard.connect()?;
-        let context = self.context;
-        let failed = |error| context.failure(&error, false);
-        for batch in names.batches().map_err(failed)? {
-            let names = Vec::from_iter(batch.map_err(failed)?.into_iter().map(|record| record.key));
-            let missing = match self.direction {
-                Direction::Import => {
-                    let found = server.look_up(names)?.into_iter();
-                    found.filter(|(_, presence)| *presence != Presence::Present).map(|it| it.0).collect()
-                }
-                Direction::Export => self.lacking(database, &names)?,
-            };
-            self.compare(&mut server, database, missing, Cause::Changed)?;
-        }
-        Ok(())
-    }
-
     fn elapsed(&self) -> Duration {
         now() - self.start
     }
@@ -150,6 +131,17 @@ impl<'a> Transfer<'a> {
     fn remember(&self, spool: &mut Spool, names: impl IntoIterator<Item = Bytes>) -> Result<(), Failure> {
         let names = names.into_iter().map(|name| Record::string(name, Bytes::new()));
         spool.push(names).map_err(|error| self.context.failure(&error, false))
+    }
+
+    /// Reads the names back that [`Self::remember`] has stored, in the same batches.
+    fn recall(
+        &self,
+        spool: Spool,
+    ) -> Result<impl Iterator<Item = Result<Vec<Bytes>, Failure>> + use<'a>, Failure> {
+        let context = self.context;
+        let failed = move |error| context.failure(&error, false);
+        let names = |records: Vec<Record>| Vec::from_iter(records.into_iter().map(|record| record.key));
+        Ok(spool.batches().map_err(failed)?.map(move |batch| batch.map(names).map_err(failed)))
     }
 
     /// The prefix of a database's selected keys in the cluster.
@@ -199,92 +191,6 @@ impl<'a> Transfer<'a> {
         Ok(lacking)
     }
 
-    /// Reads keys from both sides, reports those that differ with `cause`, and returns the number of equal ones.
-    fn compare(
-        &mut self,
-        server: &mut Server,
-        database: Database,
-        mut names: Vec<Bytes>,
-        cause: Cause,
-    ) -> Result<u64, Failure> {
-        let redis = self.reader(database);
-        let mut equal = 0;
-        let [mut theirs, mut ours]: [HashMap<Bytes, Digest>; 2] = Default::default();
-        names.retain(|name| !self.report.has_failed(database, name));
-        let begun_ms = redis.elapsed_ms();
-        redis.read(server, &names, |Batch { records, problems }| {
-            for (key, problem) in problems {
-                // What the cluster cannot hold cannot equal a key that it has.
-                let is_foreign = self.direction == Direction::Export && problem.is_about_contents();
-                self.report.add(
-                    database,
-                    &key,
-                    if is_foreign { cause.with("other contents") } else { problem },
-                );
-            }
-            records.iter().for_each(|record| theirs.entry(record.key.clone()).or_default().add(record));
-            self.progress(&records)
-        })?;
-        names.retain(|name| !self.report.has_failed(database, name));
-        let keys: Vec<Bytes> = names.iter().map(|name| database.key(name)).collect();
-        let read = read_timed(&redis, &mut self.connection, &keys, &mut |record, _| {
-            ours.entry(record.key.to_vec().into()).or_default().add(&record);
-            Ok(())
-        });
-        read.map_err(|error| error.failure(self.context))?;
-        let now_ms = redis.elapsed_ms();
-        let features = server.features();
-        let [originals, copies] = self.direction.pick([&theirs, &ours], [&ours, &theirs]);
-        let mut differing = Vec::new();
-        for key in &keys {
-            match difference(
-                originals.get(key),
-                copies.get(key),
-                now_ms,
-                EXPIRY_TOLERANCE_MS + now_ms - begun_ms,
-                features,
-            ) {
-                Some(detail) => differing.push((key, detail)),
-                None => equal += u64::from(originals.contains_key(key) && copies.contains_key(key)),
-            }
-        }
-        if differing.is_empty() {
-            return Ok(equal);
-        }
-        // The counts are read after the keys, so they include every eviction that those reads have met.
-        let of_redis = RedisEvictions::ask(server)?;
-        self.evictions.update(self.context)?;
-        for (key, detail) in differing {
-            if self.is_evicted(key, theirs.get(key), ours.get(key), of_redis) {
-                self.report.add_evicted(key);
-            } else {
-                self.report.add(database, key, cause.with(detail));
-            }
-        }
-        Ok(equal)
-    }
-
-    /// Whether an eviction explains why Redis's key differs from the cluster's.
-    fn is_evicted(
-        &self,
-        key: &[u8],
-        theirs: Option<&Digest>,
-        ours: Option<&Digest>,
-        of_redis: RedisEvictions,
-    ) -> bool {
-        match (theirs, ours) {
-            (Some(theirs), ours) if theirs.is_whole => {
-                ours.is_none() && self.evictions.covers(key, theirs.has_ttl())
-            }
-            _ => {
-                let has_ttl = ours.or(theirs).is_some_and(Digest::has_ttl);
-                // An export that has lost a protected key has failed, whatever the cause.
-                of_redis.covers(has_ttl)
-                    && (self.direction == Direction::Import || self.evictions.is_cached(key, has_ttl))
-            }
-        }
-    }
-
     /// Shows the progress after `records` were read. Fails once a signal has arrived.
     fn progress(&mut self, records: &[Record]) -> Result<(), Failure> {
         self.read_bytes += records.iter().map(Record::bytes).sum::<usize>() as u64;
@@ -309,13 +215,11 @@ fn read_timed(
     keys: &[Bytes],
     visit: Visit<'_>,
 ) -> Result<(), ReadError> {
-    let dates = reader::dates(connection, keys)?;
     reader::read(connection, keys, &mut |record, version| {
-        let date = record.ttl_ms.and_then(|_| dates.get(&record.key).copied());
         // The cluster may keep a key beyond its date, but Redis will not.
-        let left_ms = date.map_or(u64::MAX, |date| date.get().saturating_sub(unix_ms()));
+        let left_ms = record.date.map_or(u64::MAX, |date| date.get().saturating_sub(unix_ms()));
         let ttl_ms = record.ttl_ms.map(|ms| ms.min(left_ms) + redis.elapsed_ms());
-        visit(Record { ttl_ms, date, ..record }, version)
+        visit(Record { ttl_ms, ..record }, version)
     })
 }
 

@@ -2,6 +2,7 @@
 
 mod access;
 mod caches;
+mod costs;
 mod export;
 mod follow;
 mod groups;

@@ -13,6 +13,7 @@ use super::super::report::Cause;
 use super::super::sender::{Sender, Sent};
 use super::super::server::Presence;
 use super::super::topology::Topology;
+use super::filter::Filter;
 use super::{Transfer, name_of, read_timed};
 use crate::collections::spool::Spool;
 use crate::context::say;
@@ -76,12 +77,13 @@ impl Transfer<'_> {
         }
         // This precedes the verification, so that an element which is just being redelivered is seen by one of the two.
         self.report_unacked(&Vec::from_iter(present.iter().map(|(_, database)| *database)))?;
-        copies
-            .into_iter()
-            .try_for_each(|(shard, database, names)| self.find_deleted(shard, database, names))?;
+        let mut unmatched = Filter::new(self.report.total);
         let mut extras = Vec::new();
         for (shard, database) in present {
-            extras.push((shard, database, self.verify_export(shard, database)?));
+            extras.push((shard, database, self.verify_export(shard, database, &mut unmatched)?));
+        }
+        for (shard, database, names) in copies {
+            self.find_deleted(shard, database, names, Some(&unmatched))?;
         }
         self.settle_extras(topology, extras)
     }
@@ -141,12 +143,19 @@ impl Transfer<'_> {
         result
     }
 
-    /// Compares both sides, and returns the names that only Redis has.
-    fn verify_export(&mut self, shard: &Shard<'_>, database: Database) -> Result<Spool, Failure> {
+    /// Compares both sides, and returns the names that only Redis has. `unmatched` gets them too.
+    fn verify_export(
+        &mut self,
+        shard: &Shard<'_>,
+        database: Database,
+        unmatched: &mut Filter,
+    ) -> Result<Spool, Failure> {
         let mut server = shard.connect()?;
         let mut extra = Spool::new();
         self.list_cluster(shard, database, |this, entries| {
-            let names = entries.iter().map(|entry| name_of(&entry.key)).collect();
+            let keys = entries.iter().map(|entry| &entry.key);
+            let equal = this.confirm(&mut server, database, keys.clone().cloned().collect())?;
+            let names = keys.filter(|key| !equal.contains(*key)).map(name_of).collect();
             this.report.verified += this.compare(&mut server, database, names, Cause::Changed)?;
             Ok(())
         })?;
@@ -154,6 +163,7 @@ impl Transfer<'_> {
             self.progress(&[])?;
             names.retain(|name| name.starts_with(self.prefix) && !self.report.has_failed(database, name));
             let names = self.lacking(database, &names)?;
+            names.iter().for_each(|name| unmatched.insert(database, name));
             self.remember(&mut extra, names)
         })?;
         Ok(extra)

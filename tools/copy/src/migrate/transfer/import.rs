@@ -13,6 +13,7 @@ use super::super::report::{Cause, Problem};
 use super::super::source::lost_keys;
 use super::super::survey::Sample;
 use super::super::topology::Topology;
+use super::filter::Filter;
 use super::{Transfer, name_of};
 use crate::collections::spool::Spool;
 use crate::context::say;
@@ -74,8 +75,9 @@ impl Transfer<'_> {
             say(&message);
         }
         let mut copies = Vec::new();
+        let mut copied = Filter::new(total);
         for (shard, database) in self.paired(&shards).into_iter().filter(|(shard, _)| shard.exists) {
-            copies.push((shard, database, self.copy(shard, database)?));
+            copies.push((shard, database, self.copy(shard, database, &mut copied)?));
         }
         // This precedes the verification, so that an element which is just being redelivered is seen by one of the two.
         if self.report.is_mirror {
@@ -84,13 +86,11 @@ impl Transfer<'_> {
         // The verification finds the databases anew, instead of relying on the copy's list.
         let current = remote.shards(self.report.is_mirror)?;
         let mut extras = Vec::new();
-        copies
-            .into_iter()
-            .try_for_each(|(shard, database, names)| self.find_deleted(shard, database, names))?;
+        let mut unmatched = Filter::new(total);
         for shard in &current {
             match self.database.or(Database::new(shard.number)) {
                 Some(database) if shard.exists => {
-                    extras.push((shard, database, self.verify(shard, database)?))
+                    extras.push((shard, database, self.verify(shard, database, &copied, &mut unmatched)?))
                 }
                 Some(database) => self.count_foreign(shard, database)?,
                 None if shard.keys > 0 && self.has_keys(shard)? => {
@@ -98,6 +98,10 @@ impl Transfer<'_> {
                 }
                 None => {}
             }
+        }
+        for (shard, database, names) in copies {
+            let was_verified = extras.iter().any(|it| (it.0.node, it.0.number) == (shard.node, shard.number));
+            self.find_deleted(shard, database, names, was_verified.then_some(&unmatched))?;
         }
         self.report.writers = self.find_writers(topology)?;
         self.settle_extras(topology, extras)
@@ -118,8 +122,8 @@ impl Transfer<'_> {
         Ok(writers)
     }
 
-    /// Copies all keys, and returns their names for [`Self::find_deleted`].
-    fn copy(&mut self, shard: &Shard<'_>, database: Database) -> Result<Spool, Failure> {
+    /// Copies all keys, adds them to `copied`, and returns their names for [`Self::find_deleted`].
+    fn copy(&mut self, shard: &Shard<'_>, database: Database, copied: &mut Filter) -> Result<Spool, Failure> {
         let reader = self.reader(database);
         let mut spool = Spool::new();
         shard.connect()?.scan(|server, mut names| {
@@ -129,6 +133,7 @@ impl Transfer<'_> {
             // A draft remains if its key vanished, or has an element that is too large.
             self.writer.discard_drafts(&mut self.connection);
             self.compare(server, database, kept, Cause::Conflict)?;
+            names.iter().for_each(|name| copied.insert(database, name));
             self.remember(&mut spool, names)
         })?;
         Ok(spool)

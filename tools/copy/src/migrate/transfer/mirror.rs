@@ -60,10 +60,10 @@ impl Transfer<'_> {
 
     fn settle_extra(&mut self, shard: &Shard<'_>, database: Database, extra: Spool) -> Result<(), Failure> {
         let mut server = shard.connect()?;
-        let context = self.context;
-        let failed = |error| context.failure(&error, false);
-        for batch in extra.batches().map_err(failed)? {
-            let mut names = Vec::from_iter(batch.map_err(failed)?.into_iter().map(|record| record.key));
+        for names in self.recall(extra)? {
+            let mut names = names?;
+            // A key that the source has deleted during the copy is already reported.
+            names.retain(|name| !self.report.has_failed(database, name));
             if self.report.may_delete() {
                 match self.direction {
                     Direction::Import => self.delete(database, &names)?,

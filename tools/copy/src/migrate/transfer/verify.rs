@@ -10,11 +10,13 @@ use bytes::Bytes;
 use haystack_client::Entry;
 use haystack_wire::database::Database;
 
+use super::super::digest::EXPIRY_TOLERANCE_MS;
 use super::super::evictions::RedisEvictions;
 use super::super::remote::Shard;
 use super::super::report::Cause;
 use super::super::server::{Presence, Server};
-use super::{EXPIRY_TOLERANCE_MS, Transfer, name_of};
+use super::filter::{Balance, Filter};
+use super::{Transfer, name_of};
 use crate::collections::spool::Spool;
 use crate::context::say;
 use crate::failure::Failure;
@@ -40,24 +42,60 @@ struct Census {
     vanished: BTreeSet<Bytes>,
 }
 
+impl Census {
+    /// Counts a key that both sides have. `expiry` is since the start of the import.
+    fn add_shared(&mut self, expiry: Option<Duration>, has_failed: bool) {
+        self.found += 1;
+        self.permanent += u64::from(expiry.is_none() && !has_failed);
+        self.last_expiry = self.last_expiry.max(expiry.unwrap_or(Duration::MAX));
+    }
+}
+
 impl Transfer<'_> {
     /// Compares both sides, and returns the names that only the cluster has. A mirror leaves out the locks.
-    pub(super) fn verify(&mut self, shard: &Shard<'_>, database: Database) -> Result<Spool, Failure> {
+    /// `copied` has the keys that the copy has listed, and `unmatched` gets those that the source does not show now.
+    pub(super) fn verify(
+        &mut self,
+        shard: &Shard<'_>,
+        database: Database,
+        copied: &Filter,
+        unmatched: &mut Filter,
+    ) -> Result<Spool, Failure> {
         let mut server = shard.connect()?;
         let mut census = Census::default();
         let mut extra = Spool::new();
-        self.list_cluster(shard, database, |this, entries| {
-            let mut names = this.check_copies(&mut server, database, &entries, &mut census)?;
+        let mut balance = Balance::new();
+        self.list_cluster(shard, database, |this, mut entries| {
+            let elapsed = this.elapsed();
+            entries.iter().for_each(|entry| balance.add(Database::split(&entry.key).1));
+            // The cluster's other keys may be many and large, so they are read only if the source has them.
+            let keys = entries.iter().map(|entry| &entry.key);
+            let keys = keys.filter(|key| copied.may_have(database, Database::split(key).1));
+            let equal = this.confirm(&mut server, database, keys.cloned().collect())?;
+            for entry in entries.extract_if(.., |entry| equal.contains(&entry.key)) {
+                census.add_shared(entry.ttl.map(|ttl| elapsed + ttl), false);
+            }
+            let mut names =
+                this.check_copies(&mut server, database, &entries, elapsed, &mut census, unmatched)?;
             if this.report.is_mirror {
                 this.extract_locks(database, &mut names)?;
             }
             this.remember(&mut extra, names)
         })?;
-        server.scan(|server, mut names| {
+        let mut originals = Spool::new();
+        server.scan(|_, mut names| {
+            self.progress(&[])?;
             census.listed += names.len() as u64;
             census.found += names.extract_if(.., |name| !name.starts_with(self.prefix)).count() as u64;
-            self.check_originals(server, database, &names, &mut census)
+            names.iter().for_each(|name| balance.subtract(name));
+            self.remember(&mut originals, names)
         })?;
+        for names in self.recall(originals)? {
+            let mut names = names?;
+            // The other names were in the cluster's listing, so their keys have been compared.
+            names.retain(|name| balance.may_differ(name));
+            self.check_originals(&mut server, database, &names, &mut census)?;
+        }
         self.check_listing(&mut server, shard, database, census)?;
         Ok(extra)
     }
@@ -72,26 +110,28 @@ impl Transfer<'_> {
         })
     }
 
-    /// Compares keys of the cluster with the source's, and returns the names that the source lacks.
+    /// Compares keys of the cluster with the source's, and returns the names that the source lacks. The entries were
+    /// listed when the import had run for `elapsed`.
     fn check_copies(
         &mut self,
         server: &mut Server,
         database: Database,
         entries: &[Entry],
+        elapsed: Duration,
         census: &mut Census,
+        unmatched: &mut Filter,
     ) -> Result<Vec<Bytes>, Failure> {
         let mut shared = Vec::new();
         let mut extra = Vec::new();
-        let elapsed = self.elapsed();
         let names = entries.iter().map(|entry| name_of(&entry.key)).collect();
         for (Entry { key, ttl, .. }, (name, presence)) in entries.iter().zip(server.look_up(names)?) {
             let is_expiring = ttl.is_some_and(|ttl| ttl <= Duration::from_millis(EXPIRY_TOLERANCE_MS));
+            if presence != Presence::Present {
+                unmatched.insert(database, &name);
+            }
             match presence {
                 Presence::Present => {
-                    census.found += 1;
-                    census.permanent += u64::from(ttl.is_none() && !self.report.has_failed(database, &name));
-                    census.last_expiry =
-                        census.last_expiry.max(ttl.map_or(Duration::MAX, |ttl| elapsed + ttl));
+                    census.add_shared(ttl.map(|ttl| elapsed + ttl), self.report.has_failed(database, &name));
                     shared.push(name);
                 }
                 Presence::Unknown if self.report.is_mirror => {

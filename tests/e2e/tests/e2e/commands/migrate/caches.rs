@@ -28,7 +28,7 @@ fn before(redis: &Redis, command: &'static str, action: impl FnOnce() + Send + '
 }
 
 /// Like [`before`], with command lines for Redis as the action.
-fn interfere(redis: &Redis, command: &'static str, lines: String) -> String {
+pub(super) fn interfere(redis: &Redis, command: &'static str, lines: String) -> String {
     let mut other =
         redis::Client::open(format!("redis://{}", redis.address)).unwrap().get_connection().unwrap();
     before(redis, command, move || lines.split("; ").for_each(|line| call(&mut other, line)))
@@ -81,7 +81,7 @@ fn the_clusters_evictions_fail_neither_an_import_nor_an_export() {
 
     redis.run("FLUSHALL");
     call::<()>(&mut ours, "SELECT 1");
-    let address = before(&redis, "GET", move || write_pages(&mut ours, "protected", 80));
+    let address = before(&redis, "GETRANGE", move || write_pages(&mut ours, "protected", 80));
     let report = export(&cluster, &format!("{address}/0 --mirror"), 0);
     assert!(report["evicted"].as_u64().unwrap() > 20, "{report}");
 }
@@ -91,18 +91,18 @@ fn the_clusters_evictions_fail_neither_an_import_nor_an_export() {
 fn a_key_that_redis_lacks_is_taken_as_evicted_only_if_it_has_evicted_such_keys() {
     const EVICT: &str = "CONFIG SET maxmemory 1; PING; CONFIG SET maxmemory 0";
     let cluster = cluster();
-    let interfering = |policy: &str, command: &'static str, lines: String| {
+    let interfering = |policy: &str, lines: String| {
         let mut redis = Redis::start(&["--maxmemory-policy", policy, "--maxmemory-eviction-tenacity", "100"]);
         redis.run("SET timed v EX 900; SET permanent v");
-        (interfere(&redis, command, lines), redis)
+        // The verification begins with this command.
+        (interfere(&redis, "GETRANGE", lines), redis)
     };
     for (policy, lines, evicted, status) in [
         ("allkeys-lru", EVICT.to_owned(), 2, 0),
         ("allkeys-lru", "DEL permanent".to_owned(), 0, 1),
         ("volatile-lru", format!("DEL permanent; {EVICT}"), 1, 1),
     ] {
-        // The copy reads a key's date last.
-        let (address, _redis) = interfering(policy, "PEXPIRETIME", lines);
+        let (address, _redis) = interfering(policy, lines);
         assert_eq!(
             import(&cluster, &format!("{address} --overwrite"), status)["evicted"],
             evicted,
@@ -110,7 +110,7 @@ fn a_key_that_redis_lacks_is_taken_as_evicted_only_if_it_has_evicted_such_keys()
         );
     }
     // No rule of the cluster lets these keys be lost.
-    let (address, _redis) = interfering("allkeys-lru", "GET", EVICT.to_owned());
+    let (address, _redis) = interfering("allkeys-lru", EVICT.to_owned());
     assert_eq!(problems(&export(&cluster, &format!("{address} --overwrite"), 1)), json!({ "changed": 2 }));
 }
 
