@@ -16,9 +16,11 @@
 //! times out once its attempts have got no further for 10 minutes.
 //!
 //! The commit of a latch on scopes checks that latch once all parts are staged. It neither waits for a lock nor starts
-//! again, since its caller must then take the latch anew.
+//! again, since its caller must then take the latch anew. Other commits may instead check the keys that they have left
+//! [`unlocked`].
 
 mod parts;
+mod unlocked;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -27,7 +29,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex, SessionId, Version};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Response, TransactionId, UNCOMMITTED, Verdict};
+use haystack_wire::message::data::{Condition, Response, Test, TransactionId, UNCOMMITTED, Verdict};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::large::{LargeCall, LargeReply, OPEN_TIMEOUT_MS, Share};
 use haystack_wire::message::latch::{CommitOptions, Envelope};
@@ -41,8 +43,9 @@ use crate::key::Key;
 use crate::step::{Backoff, Step};
 pub(super) use parts::PartSize;
 use parts::Planned;
+use unlocked::{Finding, OBSERVATION_TIME, Observation, Unlocked, Unobserved};
 
-/// The most `Stage` calls of one commit in flight.
+/// The most `Stage` calls or observations of one commit in flight.
 const WINDOW: usize = 4;
 pub(super) const RENEWAL_PERIOD: Duration = Duration::from_millis(OPEN_TIMEOUT_MS / 5);
 /// The extra time for a `Stage`, which may wait behind the others. Resending it earlier would multiply the work.
@@ -51,6 +54,8 @@ const STAGE_TIME: Duration = Duration::from_millis(200);
 pub(super) const RESTART_PAUSE: Duration = Duration::from_millis(10);
 /// The most checks of a latch in flight.
 const CHECKS_WINDOW: usize = 64;
+/// Staging this many bytes costs about as much as locking one key.
+const BYTES_PER_WORK: usize = 512;
 /// A commit that keeps giving way times out once it has got no further for this long.
 const REPETITION_TIME_MAX: Duration = Duration::from_secs(600);
 
@@ -63,6 +68,8 @@ pub(super) struct Run {
     /// The latch on scopes that the commit uses, and the unsent checks of that latch.
     latch: Option<u64>,
     checks: Vec<ScopeRequest>,
+    /// The keys that must be absent, and that no part locks.
+    unlocked: Vec<Unlocked>,
     pub(super) bytes: usize,
     /// How long the commit may go without progress.
     pub(super) timeout: Duration,
@@ -81,7 +88,8 @@ struct Attempt {
     shares: Vec<Staging>,
     /// The position of the share that is being staged.
     current: usize,
-    /// The `Open`, the `Stage` calls or the checks in flight.
+    unobserved: Unobserved,
+    /// The `Open`, the `Stage` calls, the checks or the observations in flight.
     steps: Vec<Key>,
     /// The number of answered `Stage` calls.
     staged: usize,
@@ -106,26 +114,33 @@ struct Staging {
 pub(super) struct LargeStep {
     /// `None` if no commit waits for the answer.
     pub(super) parent: Option<Key>,
-    /// For a `Stage`, the position of its share.
-    pub(super) share: Option<usize>,
+    pub(super) purpose: Purpose,
     pub(super) slots: SlotRange,
     pub(super) command: Bytes,
 }
 
+/// What a [`LargeStep`] does for its commit.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Purpose {
+    /// Opens, renews or aborts it in the primary partition.
+    Record,
+    /// Stages parts of the share at this position.
+    Stage(usize),
+    /// Checks the latch on scopes.
+    Check,
+    Observe(Observation),
+}
+
+impl Purpose {
+    /// Whether the call handles keys. Only such a call counts as progress.
+    pub(super) const fn has_keys(self) -> bool {
+        matches!(self, Self::Stage(_) | Self::Observe(_))
+    }
+}
+
 impl LargeStep {
     pub(super) const fn work_time(&self) -> Duration {
-        if self.share.is_some() { STAGE_TIME } else { Duration::ZERO }
-    }
-
-    /// The commit's next step after one of its calls has failed.
-    pub(super) fn on_error(error: Error) -> Step {
-        // Whatever the call has done, the commit is not decided, and staged parts are invisible until it is.
-        match error {
-            Error::Usage(Usage::NoPartition { .. }) => Step::RestartLarge,
-            Error::Timeout(wait) => Step::Fail(Error::Unreachable(wait)),
-            error if error.is_definite() => Step::Fail(error),
-            _ => Step::Fail(Error::NeverApplied),
-        }
+        if self.purpose.has_keys() { STAGE_TIME } else { Duration::ZERO }
     }
 }
 
@@ -145,25 +160,70 @@ impl Run {
     pub(super) fn new(mut commit: LargeCommit, limit: PartSize, timeout: Duration) -> Result<Self, Error> {
         let is_draining = commit.is_draining;
         let (latch, checks) = commit.latch.take().unzip();
+        let mut unlocked: Vec<_> =
+            core::mem::take(&mut commit.unlocked).into_iter().map(Unlocked::new).collect();
+        // The highest slot has a part in any case, so the primary partition is the same if all keys must be locked.
+        if let Some(highest) = (0..unlocked.len()).max_by_key(|at| unlocked[*at].slot) {
+            let key = unlocked.swap_remove(highest).key;
+            commit.transaction.conditions.push(Condition { key, test: Test::Absent });
+        }
         let (parts, primary_key) = parts::plan(commit, limit).ok_or_else(|| {
             let rule =
                 "a large commit needs a key, and allows each key one condition on its version and one write";
             Error::Invalid(rule.to_owned())
         })?;
-        let bytes = parts.iter().map(|planned| planned.size.bytes).sum();
-        Ok(Self {
+        let size = parts.iter().fold(PartSize { work: 0, bytes: 0 }, |sum, planned| sum.plus(planned.size));
+        let bytes = size.bytes + unlocked.iter().map(|it| it.key.len()).sum::<usize>();
+        let mut run = Self {
             parts,
             primary_key,
             limit,
             is_draining,
             latch,
             checks: checks.unwrap_or_default(),
+            unlocked,
             bytes,
             timeout,
             furthest: 0,
             advanced_at: Instant::ZERO,
             attempt: Attempt::default(),
-        })
+        };
+        // In doubt, all parts are staged again. That risk pays only if it can save more work than it would repeat.
+        if !run.may_restart() || run.unlocked.len() < size.work + size.bytes / BYTES_PER_WORK {
+            run.lock_all();
+        }
+        Ok(run)
+    }
+
+    /// Makes the next attempt lock the keys that must be absent.
+    fn lock_all(&mut self) {
+        parts::add_absent(&mut self.parts, core::mem::take(&mut self.unlocked), self.limit);
+    }
+
+    /// How long a call may take. An observation leaves the commit time to start again.
+    pub(super) fn timeout_of(&self, step: &LargeStep) -> Duration {
+        match step.purpose {
+            Purpose::Observe(_) => OBSERVATION_TIME.min(self.timeout / 4),
+            _ => self.timeout,
+        }
+    }
+
+    /// The commit's next step after one of its calls has failed.
+    pub(super) fn on_error(&mut self, purpose: Purpose, error: Error) -> Step {
+        // Whatever the call has done, the commit is not decided, and staged parts are invisible until it is.
+        match error {
+            _ if matches!(purpose, Purpose::Observe(_)) => self.on_doubt(),
+            Error::Usage(Usage::NoPartition { .. }) => Step::RestartLarge,
+            Error::Timeout(wait) => Step::Fail(Error::Unreachable(wait)),
+            error if error.is_definite() => Step::Fail(error),
+            _ => Step::Fail(Error::NeverApplied),
+        }
+    }
+
+    /// Adding locks to this attempt would break the order of slots, so another one begins.
+    fn on_doubt(&mut self) -> Step {
+        self.lock_all();
+        Step::RestartLarge
     }
 
     pub(super) const fn may_restart(&self) -> bool {
@@ -195,7 +255,7 @@ impl Run {
     fn primary_step(&self, parent: Option<Key>, call: &LargeCall) -> LargeStep {
         LargeStep {
             parent,
-            share: None,
+            purpose: Purpose::Record,
             slots: single(slot_of(&self.primary_key)),
             command: call.to_command(),
         }
@@ -229,6 +289,7 @@ impl Run {
         }
         self.attempt.shares = shares.into_values().collect();
         self.attempt.shares.sort_by_key(|staging| staging.share.slots.first);
+        self.attempt.unobserved = Unobserved::new(&self.unlocked, map);
         let slots = self.attempt.shares.iter().map(|staging| staging.share.slots).collect();
         Ok(self.primary_step(Some(key), &LargeCall::Open { primary: slot_of(&self.primary_key), slots }))
     }
@@ -254,11 +315,16 @@ impl Run {
             command =
                 Envelope::wrap(CommitOptions { latch: self.latch, ..CommitOptions::default() }, &command);
         }
-        Some(LargeStep { parent: Some(key), share: Some(*current), slots: staging.share.slots, command })
+        Some(LargeStep {
+            parent: Some(key),
+            purpose: Purpose::Stage(*current),
+            slots: staging.share.slots,
+            command,
+        })
     }
 
-    /// Whether all parts are staged, and the latch is still to be confirmed.
-    pub(super) const fn is_checking(&self) -> bool {
+    /// Whether all parts are staged, and the latch or the unlocked keys are still to be confirmed.
+    const fn is_checking(&self) -> bool {
         let Attempt { id, shares, current, is_deciding, .. } = &self.attempt;
         id.is_some() && *current == shares.len() && !*is_deciding
     }
@@ -268,17 +334,47 @@ impl Run {
     pub(super) fn next_check(&mut self, key: Key) -> Option<LargeStep> {
         let may_check = self.is_checking() && self.attempt.steps.len() < CHECKS_WINDOW;
         let check = self.checks.pop_if(|_| may_check)?;
-        Some(LargeStep { parent: Some(key), share: None, slots: check.slots, command: check.to_command() })
+        Some(LargeStep {
+            parent: Some(key),
+            purpose: Purpose::Check,
+            slots: check.slots,
+            command: check.to_command(),
+        })
     }
 
-    /// Handles the answer to the check `key`.
-    pub(super) fn on_checked(&mut self, key: Key, response: &Response) -> Progress {
-        if !matches!(response, Response::Held(_)) {
-            return Progress::Commit(conflict());
+    /// The next observation of unlocked keys, once all other keys are locked.
+    pub(super) fn next_observation(&mut self, key: Key) -> Option<LargeStep> {
+        if !self.is_checking() || self.attempt.steps.len() >= WINDOW {
+            return None;
+        }
+        let (slots, command, observation) = self.attempt.unobserved.next_page(&self.unlocked, self.limit)?;
+        Some(LargeStep { parent: Some(key), purpose: Purpose::Observe(observation), slots, command })
+    }
+
+    /// Handles the answer to the call `key`, which is a check or an observation.
+    pub(super) fn on_response(&mut self, key: Key, purpose: Purpose, response: &Response) -> Progress {
+        match purpose {
+            Purpose::Check if matches!(response, Response::Held(_)) => {}
+            Purpose::Check => return Progress::Commit(conflict()),
+            Purpose::Observe(observation) => match observation.judge(response) {
+                Finding::StayedAbsent => {}
+                Finding::Doubt => return Progress::Commit(self.on_doubt()),
+                Finding::Present => return Progress::Commit(conflict()),
+            },
+            Purpose::Record | Purpose::Stage(_) => return Progress::Call(Step::Malformed),
         }
         self.attempt.steps.retain(|step| *step != key);
-        self.attempt.is_deciding = self.attempt.steps.is_empty() && self.checks.is_empty();
+        self.attempt.is_deciding = self.is_ready();
         Progress::Advanced
+    }
+
+    /// The decision is sent only once every part is in its partition's log, so the servers can apply it alone, and once
+    /// everything that has no lock is confirmed.
+    const fn is_ready(&self) -> bool {
+        self.is_checking()
+            && self.attempt.steps.is_empty()
+            && self.checks.is_empty()
+            && self.attempt.unobserved.is_empty()
     }
 
     /// The `Open` that begins an attempt, or a `Renew` if one is due.
@@ -319,16 +415,21 @@ impl Run {
         self.attempt.decided.replace((at, progress)) != Some((at, progress))
     }
 
-    /// Handles the answer to the call `key`, which is the `Open` or a `Stage` for `share`.
+    /// Handles the answer to the call `key`, which is the `Open` or a `Stage`.
     pub(super) fn on_reply(
         &mut self,
         now: Instant,
         key: Key,
-        share: Option<usize>,
+        purpose: Purpose,
         reply: &LargeReply,
     ) -> Progress {
         let attempt = &mut self.attempt;
-        match (reply, share.map(|at| &mut attempt.shares[at].share)) {
+        let share = match purpose {
+            Purpose::Record => None,
+            Purpose::Stage(at) => Some(&mut attempt.shares[at].share),
+            Purpose::Check | Purpose::Observe(_) => return Progress::Call(Step::Malformed),
+        };
+        match (reply, share) {
             (LargeReply::Opened(id), None) => {
                 attempt.id = Some(*id);
                 attempt.next_renewal = now + RENEWAL_PERIOD;
@@ -359,8 +460,7 @@ impl Run {
         if attempt.steps.is_empty() && attempt.shares[attempt.current].parts.is_empty() {
             attempt.current += 1;
         }
-        // The decision is sent only once every part is in its partition's log, so the servers can apply it alone.
-        attempt.is_deciding = attempt.current == attempt.shares.len() && self.checks.is_empty();
+        self.attempt.is_deciding = self.is_ready();
         Progress::Advanced
     }
 

@@ -160,6 +160,15 @@ impl Draft {
         self.commit.absences.remove(key);
     }
 
+    /// Lets the commit do without locks on the absent keys that it has not written so far.
+    pub(crate) fn unlock_absent(&mut self) {
+        let is_written = |key: &Bytes| self.commit.transaction.then.iter().any(|op| op.key == key);
+        let idle = self.stored.iter().filter(|(key, stored)| stored.version.is_none() && !is_written(key));
+        let idle: Vec<_> = idle.map(|(key, stored)| (key.clone(), stored.at)).collect();
+        idle.iter().for_each(|(key, _)| self.ignore_state(key));
+        self.commit.unlocked.extend(idle);
+    }
+
     /// Gives `key` the rows of `source`, or a new collection of `kind`. Then cuts ranges of places, and sets or clears others.
     pub(crate) fn edit(
         &mut self,
@@ -243,7 +252,16 @@ pub(super) async fn work(mut io: Io) -> Check {
         let has_cuts = !draft.commit.cuts.is_empty();
         if !moves && !has_cuts && io.dice.coin() {
             draft.run(&mut io).await?;
-        } else if draft.commit(&mut io).await?.then().is_some() {
+            continue;
+        }
+        if io.dice.chance(250_000) {
+            draft.unlock_absent();
+            // No one writes these keys, so they were absent at any position. An early one leaves doubt after a snapshot.
+            let at = LogIndex(io.dice.magnitude(1, 100_000));
+            let unwritten = (0..io.dice.below(32)).map(|number| (format!("s/none{number}").into(), at));
+            draft.commit.unlocked.extend(unwritten);
+        }
+        if draft.commit(&mut io).await?.then().is_some() {
             io.observed().count("large_cuts", has_cuts.into());
             io.observed().count("large_moves", moves.into());
         }

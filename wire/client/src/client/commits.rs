@@ -84,9 +84,12 @@ impl Client {
             Work::Release(_) | Work::LargeStep(LargeStep { parent: None, .. }) => {
                 self.finishes.in_flight -= 1
             }
-            &mut Work::LargeStep(LargeStep { parent: Some(parent), .. }) => {
+            &mut Work::LargeStep(LargeStep { parent: Some(parent), purpose, .. }) => {
                 let Err(error) = outcome else { unreachable!("an answer goes to its commit") };
-                self.follow(now, parent, LargeStep::on_error(error));
+                if let Some(run) = self.ops.get_mut(parent).and_then(Op::run) {
+                    let step = run.on_error(purpose, error);
+                    self.follow(now, parent, step);
+                }
             }
             Work::Large(run) => {
                 outcome = run.conclude(outcome);
@@ -263,7 +266,8 @@ impl Client {
             None => {}
         }
         while let Some(run) = self.ops.get_mut(key).and_then(Op::run)
-            && let Some(step) = run.next_stage(key).or_else(|| run.next_check(key))
+            && let Some(step) =
+                run.next_stage(key).or_else(|| run.next_check(key)).or_else(|| run.next_observation(key))
         {
             self.send_large_step(now, step);
         }
@@ -277,8 +281,9 @@ impl Client {
 
     fn send_large_step(&mut self, now: Instant, step: LargeStep) {
         let parent = step.parent;
-        let timeout =
-            parent.and_then(|key| self.ops.get_mut(key)?.run()).map_or(RENEWAL_PERIOD, |run| run.timeout);
+        let timeout = parent
+            .and_then(|key| self.ops.get_mut(key)?.run())
+            .map_or(RENEWAL_PERIOD, |run| run.timeout_of(&step));
         let bound = self.map().map(|map| Bound::any_history(map.cluster));
         let key = self.ops.insert(Op::unrouted(Work::LargeStep(step), now + timeout, bound));
         match parent.and_then(|parent| self.ops.get_mut(parent)?.run()) {
@@ -290,15 +295,15 @@ impl Client {
 
     /// Handles the answer to the call `key` of a large commit.
     pub(super) fn on_large_reply(&mut self, now: Instant, key: Key, outcome: &Outcome) {
-        let Some(&Work::LargeStep(LargeStep { parent, share, .. })) = self.ops.get(key).map(|op| &op.work)
+        let Some(&Work::LargeStep(LargeStep { parent, purpose, .. })) = self.ops.get(key).map(|op| &op.work)
         else {
             return;
         };
         let Some(parent) = parent else { return self.complete(now, key, Ok(Answer::NeverApplies)) };
         let Some(run) = self.ops.get_mut(parent).and_then(Op::run) else { return };
         let progress = match outcome {
-            Outcome::Large(reply) => run.on_reply(now, key, share, reply),
-            Outcome::Response(response) if run.is_checking() => run.on_checked(key, response),
+            Outcome::Large(reply) => run.on_reply(now, key, purpose, reply),
+            Outcome::Response(response) => run.on_response(key, purpose, response),
             _ => Progress::Call(Step::Malformed),
         };
         let step = match progress {
@@ -311,7 +316,7 @@ impl Client {
             Progress::Advanced => {
                 self.take(key);
                 match self.ops.get_mut(parent) {
-                    Some(op) if now < op.deadline => op.on_large_step(now, share.is_some()),
+                    Some(op) if now < op.deadline => op.on_large_step(now, purpose.has_keys()),
                     _ => expire(parent, &self.ops, &self.groups),
                 }
             }

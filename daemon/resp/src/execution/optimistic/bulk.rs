@@ -1,12 +1,14 @@
 //! What an optimistic transaction does differently in the bulk lane: its latch and its commit
 //! (docs/internals/redis.md#the-bulk-lane).
 
-use haystack_client_core::data::{Answer, LargeCommit, Request};
+use bytes::Bytes;
+use haystack_client_core::data::{Absences, Answer, LargeCommit, Request};
 use haystack_commands::limits::{Limits, Policy};
 use haystack_commands::protocol::Limit;
 use haystack_wire::codec::Encode as _;
+use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::VALUE_LIMIT;
-use haystack_wire::message::data::{Action, Op, Response, Transaction};
+use haystack_wire::message::data::{Action, Op, Response, Test, Transaction};
 use haystack_wire::message::patch::PATCHED_BYTES_MAX;
 use haystack_wire::message::rows::{Found, ROW_BYTES_MAX};
 
@@ -116,10 +118,33 @@ impl Txn {
             Some(latch) => Some((latch, self.scopes.checks(latch))),
             None => return self.take_latch(cx),
         };
-        let commit = LargeCommit { transaction, cuts, absences: self.absences(), is_draining, latch };
+        let absences = self.absences();
+        let unlocked = self.take_unlocked(&mut transaction, &absences);
+        let commit = LargeCommit { transaction, cuts, absences, unlocked, is_draining, latch };
         let request = Request::Large(Box::new(commit));
         cx.backend.submit(Owner::Part(Reader::Txn(self.id), 0), request, self.deadline);
         self.phase = Phase::Committing;
         Progress::Waits
+    }
+
+    /// Removes the conditions on absent keys that are neither written nor watched, and returns those keys with the
+    /// positions of their reads. A commit without writes keeps them, since it follows a read that has left doubt.
+    fn take_unlocked(&self, transaction: &mut Transaction, watched: &Absences) -> Vec<(Bytes, LogIndex)> {
+        if transaction.then.is_empty() {
+            return Vec::new();
+        }
+        // The conditions are in the order of their keys, so one walk finds all their reads.
+        let mut seen = self.inputs.seen.iter();
+        let mut unlocked = Vec::new();
+        transaction.conditions.retain(|condition| {
+            let key = &condition.key;
+            let is_idle = condition.test == Test::Absent
+                && !self.evaluation.buffer.is_written(key)
+                && !watched.contains_key(key);
+            let read = is_idle.then(|| seen.find(|(other, _)| *other == key)?.1.absent_at()).flatten();
+            unlocked.extend(read.map(|at| (key.clone(), at)));
+            read.is_none()
+        });
+        unlocked
     }
 }

@@ -1,6 +1,8 @@
 //! Directed schedules for large commits with tiny parts. The first client commits, and the second reads, watches and backs
 //! up.
 
+mod unlocked;
+
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -29,6 +31,7 @@ use crate::scenario::operations::{Parts, Workload};
 use crate::scenario::{MILLIS, SECONDS};
 use crate::value;
 use crate::world::World;
+pub(crate) use unlocked::absent_keys_that_change;
 
 /// The slots of the commit's keys. The cluster has two partitions, and splitting both separates all keys.
 const SLOTS: [u16; 4] = [100, 5_000, 9_000, 13_000];
