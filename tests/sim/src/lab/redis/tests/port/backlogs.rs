@@ -130,6 +130,21 @@ fn scripts_loop_over_many_keys_and_elements() {
 
 #[test]
 #[ignore = "tests/run simulations"]
+fn deleting_a_backlog_logs_only_the_keys_that_exist() {
+    let store = Settings::single(1).start();
+    let redis = &mut store.raw(0);
+    check(redis, &format!("MSET {}", each(100, "job:#:1 v")), "+OK");
+    let drain = "local count = 0 for job = 0, 99 do local names = {} \
+                 for n = 1, 300 do names[n] = 'job:' .. job .. ':' .. n end \
+                 count = count + redis.call('del', unpack(names)) end return count";
+    // Locking 30,000 keys would take 15 entries, and unlocking them as many.
+    let work = store.work(|| check_script(redis, drain, ":100"));
+    assert!(work.entries < 15, "{work:?}");
+    check(redis, "DBSIZE", ":0");
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
 fn a_full_store_delivers_a_backlog_in_parts_that_leave_room_for_other_consumers() {
     let store = Settings::single(1).small().start();
     let redis = &mut store.raw(0);
