@@ -39,6 +39,12 @@ impl Cells {
         self.shortcuts[slot] = at as u32;
     }
 
+    /// Sizes the table for the capacity of the cells.
+    fn rebuild_shortcuts(&mut self) {
+        self.shortcuts = vec![0; (SHORTCUTS_PER_KEY * self.cells.capacity()).next_power_of_two()];
+        (0..self.cells.len()).for_each(|at| self.set_shortcut(at));
+    }
+
     /// Whether a key follows all leading cells.
     fn is_beyond_sorted(&self, key: &[u8]) -> bool {
         self.cells[..self.sorted].last().is_none_or(|(last, _)| last[..] < *key)
@@ -62,9 +68,12 @@ impl Cells {
     }
 
     pub(super) fn get_or_insert(&mut self, key: &Bytes, new: impl FnOnce() -> Cell) -> &mut Cell {
-        if let Some(at) = self.shortcut(key) {
-            return &mut self.cells[at].1;
-        }
+        let at = self.shortcut(key).unwrap_or_else(|| self.search_or_add(key, new));
+        &mut self.cells[at].1
+    }
+
+    /// The position of a key, found or added without its shortcut.
+    fn search_or_add(&mut self, key: &Bytes, new: impl FnOnce() -> Cell) -> usize {
         let end = self.cells.len();
         let at = if self.sorted == end && self.is_beyond_sorted(key) {
             self.sorted += 1;
@@ -76,15 +85,16 @@ impl Cells {
             self.cells.push((key.clone(), new()));
         }
         if self.shortcuts.len() < SHORTCUTS_PER_KEY * self.cells.len() {
-            self.shortcuts = vec![0; (SHORTCUTS_PER_KEY * self.cells.capacity()).next_power_of_two()];
-            (0..at).for_each(|at| self.set_shortcut(at));
+            self.rebuild_shortcuts();
         }
         self.set_shortcut(at);
-        &mut self.cells[at].1
+        at
     }
 
+    /// Sets the cell of a key that is probably new. Looking for its shortcut would only wait for memory.
     pub(super) fn insert(&mut self, key: &Bytes, cell: Cell) {
-        *self.get_or_insert(key, Cell::default) = cell;
+        let at = self.search_or_add(key, Cell::default);
+        self.cells[at].1 = cell;
     }
 
     /// Merges the leading cells from `start` on with others, in the order of their keys.
@@ -126,9 +136,15 @@ impl Serialize for Cells {
 
 impl<'de> Deserialize<'de> for Cells {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let all = Vec::<(Bytes, Cell)>::deserialize(deserializer)?;
-        let mut cells = Self { cells: Vec::with_capacity(all.len()), ..Self::default() };
-        all.into_iter().for_each(|(key, cell)| cells.insert(&key, cell));
+        let mut all = Vec::<(Bytes, Cell)>::deserialize(deserializer)?;
+        all.shrink_to_fit();
+        // The cells stay where they are, since a large buffer would take as much fresh memory again. Their keys differ.
+        let sorted = all.chunk_by(|(a, _), (b, _)| a < b).next().map_or(0, <[_]>::len);
+        let positions = (sorted..all.len()).map(|at| (all[at].0.clone(), at)).collect();
+        let mut cells = Self { cells: all, sorted, positions, shortcuts: Vec::new() };
+        if sorted > 0 {
+            cells.rebuild_shortcuts();
+        }
         Ok(cells)
     }
 }
