@@ -1,6 +1,9 @@
 //! The parts of large commits in the queue of writers.
 
-use haystack_wire::message::large::{Expected, FIRST_PLAIN_PART, LARGE_SEQ, LargeCall, Part, Piece, Step};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::large::{
+    Expected, FIRST_PLAIN_PART, LARGE_SEQ, LargeCall, Part, Piece, Share, Step,
+};
 
 use super::*;
 
@@ -31,6 +34,25 @@ fn a_stage_gets_locked_keys_before_later_transactions() {
     leader.send(&finish(1, "a"));
     assert!(leader.is_served(stage) && later.iter().all(|id| leader.waits(*id)));
     assert!(keys("ab").all(|key| leader.store().large_commits().holder_of(&key).is_some()));
+}
+
+#[test]
+fn discarding_an_aborted_commit_wakes_the_requests_for_its_keys() {
+    let mut leader = Leader::new();
+    leader.stage("abc");
+    let read = KeyRequest::Fetch { is_peek: false, keys: wanted("a"), selections: Vec::new() };
+    let waiting = [
+        leader.send(&read),
+        leader.send(&leader.put(1, "a")),
+        leader.send(&prepare(1, "b")),
+        leader.send(&take(1, "c")),
+    ];
+    assert!(waiting.iter().all(|id| leader.waits(*id)));
+    let share = Share { slots: SlotRange { first: Slot(0), last: Slot(16_383) }, below: LogIndex::ZERO };
+    let discard = LargeCall::HidingSlice { id: transaction_id(LARGE_SEQ), share, work: 100, serial: 0 };
+    leader.submit(discard.to_command());
+    leader.settle();
+    assert!(waiting.iter().all(|id| leader.is_served(*id)));
 }
 
 #[test]
