@@ -197,7 +197,8 @@ impl Run {
 
     /// Makes the next attempt lock the keys that must be absent.
     fn lock_all(&mut self) {
-        parts::add_absent(&mut self.parts, core::mem::take(&mut self.unlocked), self.limit);
+        let keys = core::mem::take(&mut self.unlocked).into_iter().map(|it| (it.slot, it.key)).collect();
+        parts::add_absent(&mut self.parts, keys, self.limit);
     }
 
     /// How long a call may take. An observation leaves the commit time to start again.

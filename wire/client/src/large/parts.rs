@@ -12,7 +12,6 @@ use haystack_wire::message::rows::{Base, Edit, RowState};
 use haystack_wire::slot::slot_of;
 use haystack_wire::unacked::unacked_tag;
 
-use super::unlocked::Unlocked;
 use crate::data::{Absences, LargeCommit};
 
 /// The limits of a part, and of the parts that one call stages.
@@ -76,11 +75,11 @@ pub(super) fn plan(commit: LargeCommit, limit: PartSize) -> Option<(Vec<Planned>
 }
 
 /// Appends parts that lock these keys, and test that they are absent.
-pub(super) fn add_absent(planned: &mut Vec<Planned>, mut keys: Vec<Unlocked>, limit: PartSize) {
+pub(super) fn add_absent(planned: &mut Vec<Planned>, mut keys: Vec<(Slot, Bytes)>, limit: PartSize) {
     let next_number = FIRST_PLAIN_PART + planned.len() as u32;
     let mut parts = Parts { limit, planned: std::mem::take(planned), next_number, takes_more: false };
-    keys.sort_by_key(|it| it.slot);
-    for Unlocked { slot, key, .. } in keys {
+    keys.sort_by_key(|(slot, _)| *slot);
+    for (slot, key) in keys {
         parts.push(&Entry { slot, key, expected: Expected::Absent, action: None }, Step::Keep, true);
     }
     *planned = parts.planned;

@@ -94,7 +94,8 @@ fn doubts(sim: &mut Cluster) -> Check {
 /// One of two keys exists at every instant. It is renamed while the client stalls, ever later among its observations.
 fn a_key_that_evades_the_observations(sim: &mut Cluster) -> Check {
     let absent = absent_keys();
-    let (from, to) = (&absent[0], &absent[absent.len() - 2]);
+    let from = &absent[0];
+    let to = &absent[absent.len() - 2];
     for round in 0..12 {
         let has_applied = commit_after(sim, |sim| {
             overwrite(sim, from, u64::MAX - 2 * round - 1)?;
