@@ -345,6 +345,8 @@ mutations! {
     STAGING {
         /// A `Stage` locks its keys without testing them.
         StageUntested,
+        /// A leader reports that an absent key has never been set.
+        RemovalForgotten,
         /// A key is unlocked by its first piece instead of its last.
         PieceUnlocksEarly,
         /// A primary partition decides a commit that it has aborted.

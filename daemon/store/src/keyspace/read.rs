@@ -115,6 +115,7 @@ impl Keyspace {
 
     /// What [`Self::observe`] returns for a key without an item.
     pub fn absence(&self, key: &[u8]) -> Observed {
+        mutate!(self.rows.limits, RemovalForgotten => return Observed::Absent { unset_from: LogIndex::ZERO });
         let expired = self.rows.records().get(key).map(|record| record.version.index + 1);
         Observed::Absent { unset_from: self.rows.removals.bound(key).max(expired.unwrap_or_default()) }
     }
