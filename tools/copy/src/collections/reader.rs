@@ -12,7 +12,7 @@ use bytes::Bytes;
 use haystack_client::core::data::{Answer, BackupError, BackupOutput, Request};
 use haystack_client::{Connection, Error, Refusal, Usage, Version};
 use haystack_wire::layout::part::{PART_BYTES_MAX, PART_ROWS_MAX, Part, copied_indexes, copied_subkey};
-use haystack_wire::message::data::{Date, Item, Listed, Observed, Response, UNCOMMITTED, Wanted};
+use haystack_wire::message::data::{Item, Listed, Observed, Response, UNCOMMITTED, Wanted};
 use haystack_wire::message::fetch::{KeyRequest, Selector};
 use haystack_wire::message::rows::{End, Excerpt, Found, Head, Row, Select, Selection, Type};
 use haystack_wire::named_lock;
@@ -195,7 +195,7 @@ fn finish(
         State::String(item) => (item, vec![None]),
         State::Collection(item, excerpt) => match whole(excerpt) {
             Some(part) => (item, part.split().into_iter().map(Some).collect()),
-            None => return read_frozen(connection, key, item.date, visit),
+            None => return read_frozen(connection, key, Some(&item), visit),
         },
         State::Unread => return read_frozen(connection, key, None, visit),
     };
@@ -295,11 +295,11 @@ fn states(outcome: Result<Answer, Error>) -> Result<Vec<State>, Error> {
     Ok(keys.into_iter().zip(0..).map(state).collect())
 }
 
-/// Reads a key whose head had this `date`. A frozen state does not tell it.
+/// A frozen state does not tell its date, so it gets that of the key's `head` if the key has not changed since.
 fn read_frozen(
     connection: &mut Connection,
     key: &Bytes,
-    date: Option<Date>,
+    head: Option<&Item>,
     visit: Visit<'_>,
 ) -> Result<(), ReadError> {
     let timeout = connection.timeout();
@@ -336,6 +336,7 @@ fn read_frozen(
         }
     }
     drop(driver);
+    let date = head.filter(|head| head.version == version).and_then(|head| head.date);
     for batch in spool.batches()? {
         for record in batch? {
             let date = record.ttl_ms.and(date);
