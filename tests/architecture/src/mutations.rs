@@ -9,7 +9,10 @@ const DECLARATIONS: &str = "daemon/common/instrument/src/mutation.rs";
 /// What may precede `mutated!`. In each case, the condition is correct without this operand.
 const OPERATORS: [&str; 4] = ["&& !", "|| ", "|_| !", "if !"];
 /// The client lies below the crate that has the macros.
-const CLIENT_HOOK: (&str, &str) = ("PayloadResent", "wire/client/src/forward.rs");
+const CLIENT_HOOKS: [(&str, &str); 2] = [
+    ("PayloadResent", "wire/client/src/forward.rs"),
+    ("SyncedBeforeReplay", "wire/client/src/data/watcher.rs"),
+];
 
 fn product_files() -> Vec<PathBuf> {
     let mut files = sources(&root().join("daemon"));
@@ -62,9 +65,10 @@ fn each_mutation_has_a_hook() {
         let names = hooks.filter_map(|rest| rest.split_once(", ")?.1.split([' ', ')']).next());
         hooked.extend(names.map(str::to_owned));
     }
-    let (name, file) = CLIENT_HOOK;
-    if code(&root().join(file)).iter().any(|(_, line)| line.contains("self.is_mutated")) {
-        hooked.insert(name.to_owned());
+    for (name, file) in CLIENT_HOOKS {
+        if code(&root().join(file)).iter().any(|(_, line)| line.contains("self.is_mutated")) {
+            hooked.insert(name.to_owned());
+        }
     }
     let lines = code(&root().join(DECLARATIONS));
     let names = lines.iter().filter_map(|(_, line)| line.trim().strip_suffix(','));

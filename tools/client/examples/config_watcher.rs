@@ -5,39 +5,40 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 
-use haystack_client::{Client, ClientError, Options};
-
-const PREFIX: &str = "config/";
+use haystack_client::{Client, ClientError, Options, Update, WatchOptions};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
     runtime.block_on(async {
         let client = Client::connect(Options::new(std::env::args().skip(1))).await?;
-        loop {
-            match follow(&client).await {
-                Err(ClientError::HistoryLost) => eprintln!("fell behind; reading all keys again"),
-                other => return Ok(other?),
-            }
-        }
+        Ok(follow(&client).await?)
     })
 }
 
 async fn follow(client: &Client) -> Result<(), ClientError> {
-    // Start the watch before the listing, so that no change is missed. The watch may repeat changes that the listing
-    // includes.
-    let mut watch = client.watch_prefix(PREFIX).await?;
+    let mut watch = client.watch_initial(WatchOptions::prefix("config/")).await?;
     let mut config = BTreeMap::new();
-    let mut list = client.list(PREFIX);
-    while let Some(entry) = list.next().await.transpose()? {
-        config.insert(text(&entry.key), text(&entry.value));
-    }
-    println!("{config:?}");
-    while let Some(event) = watch.next().await.transpose()? {
-        match event.value() {
-            Some(value) => config.insert(text(&event.key), text(value)),
-            None => config.remove(&text(&event.key)),
-        };
-        println!("{config:?}");
+    let mut is_synced = false;
+    while let Some(update) = watch.next().await.transpose()? {
+        match update {
+            Update::Changes(events) => {
+                for event in events {
+                    match event.value() {
+                        Some(value) => config.insert(text(&event.key), text(value)),
+                        None => config.remove(&text(&event.key)),
+                    };
+                }
+            }
+            Update::Synced => is_synced = true,
+            Update::Reset => {
+                config.clear();
+                is_synced = false;
+            }
+            _ => {}
+        }
+        if is_synced {
+            println!("{config:?}");
+        }
     }
     Ok(())
 }

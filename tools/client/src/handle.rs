@@ -2,6 +2,7 @@
 
 mod blocking;
 mod error;
+mod initial_watch;
 mod list;
 mod lock;
 mod shared;
@@ -31,8 +32,9 @@ use shared::Shared;
 use thread::{Output, Work};
 
 pub use crate::core::data::{Invalid, InvalidToken, ResumeToken};
-pub use blocking::{BlockingClient, BlockingList, BlockingLockGuard, BlockingWatch};
+pub use blocking::{BlockingClient, BlockingInitialWatch, BlockingList, BlockingLockGuard, BlockingWatch};
 pub use error::ClientError;
+pub use initial_watch::{InitialWatch, Update};
 pub use list::{Entry, List, ListOptions};
 pub use lock::{LockGuard, LockOptions};
 pub use txn::{Condition, Op, OpResult, Record, Resolution, Ttl, Txn, TxnOutcome};

@@ -99,9 +99,10 @@ pub use blocking::{CasOutcome, Connection, Deleted, Page, Resolved, StaleRead};
 #[doc(hidden)]
 pub use event_loop::keys::KeySource;
 pub use handle::{
-    BlockingClient, BlockingList, BlockingLockGuard, BlockingWatch, Client, ClientError, Condition, Entry,
-    Event, EventKind, Invalid, InvalidToken, List, ListOptions, LockGuard, LockOptions, Op, OpResult, Record,
-    Resolution, ResumeToken, Ttl, Txn, TxnOutcome, Watch, WatchOptions,
+    BlockingClient, BlockingInitialWatch, BlockingList, BlockingLockGuard, BlockingWatch, Client,
+    ClientError, Condition, Entry, Event, EventKind, InitialWatch, Invalid, InvalidToken, List, ListOptions,
+    LockGuard, LockOptions, Op, OpResult, Record, Resolution, ResumeToken, Ttl, Txn, TxnOutcome, Update,
+    Watch, WatchOptions,
 };
 pub use options::Options;
 pub use send_errors::SendErrors;

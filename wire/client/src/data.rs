@@ -10,12 +10,14 @@
 
 mod backup;
 mod control;
+mod coverage;
 #[doc(hidden)]
 pub mod cursor;
 mod form;
 mod lease;
 mod lister;
 mod request;
+mod tail;
 mod task;
 mod token;
 mod watcher;
@@ -28,8 +30,14 @@ pub use lease::{LEASE_TTL_MIN, Lease, LeaseState};
 pub use lister::Lister;
 pub use request::{Absences, Commit, Invalid, LargeCommit, Request, check};
 pub(crate) use request::{EXECUTE_OVERHEAD, check_items, check_key};
+#[doc(hidden)]
+pub use tail::{Tail, size_of_event};
 pub use task::{Tag, TaskError};
+#[doc(hidden)]
+pub use token::Bookmark;
 pub use token::{InvalidToken, ResumeToken};
 pub use watcher::Watcher;
+#[doc(hidden)]
+pub use watcher::{TypedEvent, Update};
 
 pub use crate::completion::Answer;

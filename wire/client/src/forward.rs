@@ -28,7 +28,7 @@ pub(super) struct Forward {
     pub(super) payload: Bytes,
     /// Whether the latest attempt lacked the payload. A leader answers such an attempt without waiting for its executor.
     pub(super) is_inquiring: bool,
-    /// Whether the simulator has enabled this crate's only mutation.
+    /// Whether the simulator has enabled the mutation `PayloadResent`.
     #[cfg(feature = "mutations")]
     pub(super) is_mutated: bool,
 }

@@ -277,6 +277,8 @@ mutations! {
         /// Watches: a change is dropped from the history, and watchers at earlier positions are not told that they
         /// missed it.
         HistoryDroppedSilently,
+        /// Watches: a watcher is told that it is synced after the last page, before the changes up to that page.
+        SyncedBeforeReplay,
     }
     /// Mutations of forwarded commands.
     FORWARDING {

@@ -13,8 +13,8 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::Maintenance;
 
 use super::{
-    Client, ClientError, Condition, Entry, Event, List, ListOptions, LockGuard, LockOptions, Resolution,
-    ResumeToken, Ttl, Txn, TxnOutcome, Watch, WatchOptions,
+    Client, ClientError, Condition, Entry, Event, InitialWatch, List, ListOptions, LockGuard, LockOptions,
+    Resolution, ResumeToken, Ttl, Txn, TxnOutcome, Update, Watch, WatchOptions,
 };
 use crate::platform::monotonic_time;
 use crate::{AdminTarget, CasOutcome, Deleted, Options, Page, StaleRead, Ticket};
@@ -99,6 +99,7 @@ impl BlockingClient {
         fn watch(key: impl AsRef<[u8]>) -> BlockingWatch => BlockingWatch;
         fn watch_prefix(prefix: impl AsRef<[u8]>) -> BlockingWatch => BlockingWatch;
         fn watch_with(options: WatchOptions) -> BlockingWatch => BlockingWatch;
+        fn watch_initial(options: WatchOptions) -> BlockingInitialWatch => BlockingInitialWatch;
         fn lock(name: impl AsRef<[u8]>, options: LockOptions) -> BlockingLockGuard => BlockingLockGuard;
         fn lock_with(name: impl AsRef<[u8]>, options: LockOptions, on_contact: impl FnMut(bool))
             -> BlockingLockGuard => BlockingLockGuard;
@@ -155,6 +156,33 @@ impl BlockingWatch {
 
 impl Iterator for BlockingWatch {
     type Item = Result<Event, ClientError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        block_on(self.0.next())
+    }
+}
+
+/// [`InitialWatch`] as an iterator.
+#[derive(Debug)]
+pub struct BlockingInitialWatch(InitialWatch);
+
+impl BlockingInitialWatch {
+    /// Waits up to `timeout` for the next update. Returns `None` if there is none in time.
+    ///
+    /// # Errors
+    /// Those of [`InitialWatch::next`]. After the watch has ended, every call returns the error that ended it.
+    pub fn next_timeout(&mut self, timeout: Duration) -> Result<Option<Update>, ClientError> {
+        block_for(timeout, self.0.next_update()).transpose()
+    }
+
+    /// See [`Watch::has_contact`].
+    pub fn has_contact(&self) -> bool {
+        self.0.has_contact()
+    }
+}
+
+impl Iterator for BlockingInitialWatch {
+    type Item = Result<Update, ClientError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         block_on(self.0.next())

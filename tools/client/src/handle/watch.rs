@@ -14,13 +14,13 @@ use haystack_wire::message::data::{self as wire, Pattern};
 use super::shared::Owned;
 use super::{Client, ClientError, ResumeToken, own};
 use crate::CollectionType;
-use crate::core::data::Watcher;
+use crate::core::data::{TypedEvent, Watcher};
 
 /// The keys that [`Client::watch_with`] watches, and the position from which it starts.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct WatchOptions {
-    pattern: Pattern,
+    pub(super) pattern: Pattern,
     resume: Option<ResumeToken>,
     collections: bool,
 }
@@ -86,7 +86,7 @@ impl Event {
         }
     }
 
-    fn new(event: wire::Event, collection: Option<CollectionType>) -> Self {
+    pub(super) fn new((event, collection): TypedEvent) -> Self {
         let kind = match event.kind {
             wire::EventKind::Put(value) => EventKind::Put(value),
             wire::EventKind::Deleted => EventKind::Deleted,
@@ -120,9 +120,9 @@ impl Watch {
     }
 
     /// Whether all watched partitions are responding. It becomes false once a partition has been silent for the
-    /// client's timeout plus the long-poll time of up to 5 s.
+    /// client's timeout plus the long-poll time of up to 2 s.
     pub fn has_contact(&self) -> bool {
-        self.task.with(|state| state.map_error.is_none() && state.machine.has_contact())
+        has_contact(&self.task)
     }
 
     /// Like [`next`](Self::next), but after the watch has failed, keeps returning its error instead of `None`.
@@ -134,10 +134,14 @@ impl Watch {
         let polled = self.task.poll_until(&mut self.listener, cx, |state| {
             state.machine.poll_typed_event().map_err(ClientError::from).transpose()
         });
-        let (event, collection) = ready!(polled)?;
+        let event = ready!(polled)?;
         self.task.schedule();
-        Poll::Ready(Ok(Event::new(event, collection)))
+        Poll::Ready(Ok(Event::new(event)))
     }
+}
+
+pub(super) fn has_contact(task: &Owned<Watcher>) -> bool {
+    task.with(|state| state.map_error.is_none() && state.machine.has_contact())
 }
 
 impl Stream for Watch {
@@ -157,7 +161,7 @@ impl Stream for Watch {
 impl Client {
     /// Watches a key. The stream has every change that is made after this call returns.
     ///
-    /// To maintain a local copy of the key, start the watch, then read the key, then apply the events in order.
+    /// To maintain a local copy of the key, use [`watch_initial`](Self::watch_initial).
     ///
     /// # Errors
     /// If the watch is refused, or is not established within the timeout.
@@ -176,9 +180,18 @@ impl Client {
     /// # Errors
     /// The errors of [`watch`](Self::watch), and [`ClientError::HistoryLost`] if a resume token is too old.
     pub async fn watch_with(&self, options: WatchOptions) -> Result<Watch, ClientError> {
+        Ok(Watch { task: self.establish(options, Watcher::new).await?, listener: None, has_ended: false })
+    }
+
+    /// Starts a watcher, and waits until it is established. `new` creates it unless it resumes.
+    pub(super) async fn establish(
+        &self,
+        options: WatchOptions,
+        new: fn(Pattern) -> Watcher,
+    ) -> Result<Owned<Watcher>, ClientError> {
         let watcher = match &options.resume {
             Some(token) => Watcher::resume(options.pattern, token)?,
-            None => Watcher::new(options.pattern),
+            None => new(options.pattern),
         };
         let watcher = if options.collections { watcher.with_types() } else { watcher };
         let deadline = self.task_deadline();
@@ -196,6 +209,6 @@ impl Client {
             Some(Err(error.into()))
         });
         established.await?;
-        Ok(Watch { task, listener: None, has_ended: false })
+        Ok(task)
     }
 }

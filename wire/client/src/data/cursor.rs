@@ -207,24 +207,26 @@ pub struct Page {
     pub more: bool,
     /// If more may follow, the last key that the partition has examined.
     pub end: After,
+    /// The page reflects all log entries below this index. A page that only skips keys does not tell.
+    pub at: Option<LogIndex>,
 }
 
 impl Page {
     /// Returns `None` if the response is no valid answer to a listing.
     pub fn of(response: Response) -> Option<Self> {
-        let (entries, more): (Vec<_>, _) = match response {
-            Response::Page { entries, more, .. } => {
-                (entries.into_iter().map(TypedEntry::from).collect(), more)
+        let (entries, more, at): (Vec<_>, _, _) = match response {
+            Response::Page { entries, more, at } => {
+                (entries.into_iter().map(TypedEntry::from).collect(), more, at)
             }
-            Response::TypedPage { entries, more, .. } => (entries, more),
+            Response::TypedPage { entries, more, at } => (entries, more, at),
             // The partition has met only expired or omitted keys. Live ones may follow.
-            Response::Skipped(key) => return Some(Self { entries: Vec::new(), more: true, end: Some(key) }),
+            Response::Skipped(key) => return Some(Self { more: true, end: Some(key), ..Self::default() }),
             _ => return None,
         };
         // Without a last key, asking again would loop forever, and stopping would skip keys. The copy does not keep the
         // whole page in memory.
         let end = if more { Some(Bytes::copy_from_slice(&entries.last()?.listed.key)) } else { None };
-        Some(Self { entries, more, end })
+        Some(Self { entries, more, end, at: Some(at) })
     }
 }
 
@@ -289,6 +291,17 @@ impl<S> Range<Since, S> {
     pub fn typed_query(&self, pattern: Pattern) -> Option<Query> {
         let (history, from) = self.position?;
         Some(Query::ChangesTyped { slots: self.partition, history, pattern, from })
+    }
+
+    /// A listing of the same slots.
+    pub(super) const fn listing(&self, after: After) -> Range<After> {
+        Range {
+            slots: self.slots,
+            partition: self.partition,
+            history: self.history,
+            position: after,
+            state: (),
+        }
     }
 
     /// A position keeps its history, whatever the map says. The leader thus notices a recovery, and an outdated map is

@@ -25,7 +25,7 @@ pub enum TaskError {
     /// The cluster no longer has some changes that the watcher has not seen.
     #[error(
         "the watch has missed changes, because it fell too far behind or its partition was recovered: start a new \
-         watch without a resume token, then read the keys again"
+         watch from the current state, without a resume token"
     )]
     HistoryLost,
     /// A partition has as many watchers as it allows.
