@@ -114,6 +114,8 @@ pub enum Local {
 pub enum Alone {
     /// Logs in.
     Auth,
+    /// `HAYSTACK.CHANGES`, which lists the keys with a prefix and then follows them.
+    Changes,
     /// Counts the database's keys.
     DbSize,
     /// `FLUSHDB` or `FLUSHALL`.
@@ -192,6 +194,7 @@ static BASIC_COMMANDS: &[Command] = &[
     alone("flushall", -1, Alone::Flush),
     alone("flushdb", -1, Alone::Flush),
     local("function", -2, Local::Function),
+    alone("haystack.changes", -3, Alone::Changes),
     alone("haystack.resolve", 2, Alone::Resolve),
     alone("hello", -1, Alone::Hello),
     local("info", -1, Local::Info),
@@ -431,7 +434,9 @@ impl Command {
                 (_, Keys::Between(..) | Keys::Pairs) => &["write"],
                 _ => &["write", "movablekeys"],
             },
-            Kind::Alone(Alone::DbSize | Alone::Keys | Alone::RandomKey | Alone::Scan) => &["readonly"],
+            Kind::Alone(Alone::Changes | Alone::DbSize | Alone::Keys | Alone::RandomKey | Alone::Scan) => {
+                &["readonly"]
+            }
             Kind::Alone(Alone::Flush) => &["write"],
             Kind::Eval { is_read_only: true, .. } => &["readonly", "noscript", "movablekeys"],
             Kind::Eval { .. } => &["noscript", "movablekeys"],

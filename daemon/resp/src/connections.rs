@@ -3,6 +3,7 @@
 mod admin;
 mod alarms;
 mod blocking;
+mod changes;
 pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod config;

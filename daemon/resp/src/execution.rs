@@ -4,6 +4,7 @@ pub(crate) mod audience;
 pub(crate) mod backend;
 mod bulk_wait;
 pub(crate) mod census;
+pub(crate) mod changes;
 pub(crate) mod contact;
 pub(crate) mod cursors;
 pub(crate) mod executor;

@@ -376,6 +376,13 @@ impl Client {
         self.downloads.limit = bytes;
     }
 
+    /// Sets the most bytes that downloads may hold together. An operation that would exceed them is sent again later,
+    /// unless it is the only one.
+    #[doc(hidden)]
+    pub const fn set_concurrent_download_limit(&mut self, bytes: usize) {
+        self.downloads.concurrent_limit = bytes;
+    }
+
     /// Sets the most pieces and rows, and the most bytes, in a part of a large commit. Tests use tiny parts.
     #[doc(hidden)]
     pub fn set_part_size(&mut self, work: usize, bytes: usize) {

@@ -18,8 +18,8 @@ use haystack_wire::codec::VARINT_MAX;
 use haystack_wire::ids::{GroupId, HistoryId};
 use haystack_wire::link::{Endpoint, LinkId};
 use haystack_wire::message::ClientMessage;
-use haystack_wire::message::client::{self, Outcome};
-use haystack_wire::message::data::{Query, Response};
+use haystack_wire::message::client::{self, Outcome, Refusal};
+use haystack_wire::message::data::{Pattern, Query, Response};
 use haystack_wire::message::download::{
     DOWNLOAD_LIMIT, DownloadReply, DownloadRequest, LONG_VALUE, Layout, Outline, Token,
 };
@@ -117,11 +117,13 @@ pub(super) struct Downloads {
     running: VecDeque<Download>,
     /// See [`Client::set_download_limit`](crate::Client::set_download_limit).
     pub(super) limit: usize,
+    /// See [`Client::set_concurrent_download_limit`](crate::Client::set_concurrent_download_limit).
+    pub(super) concurrent_limit: usize,
 }
 
 impl Downloads {
     pub(super) const fn new() -> Self {
-        Self { running: VecDeque::new(), limit: DOWNLOAD_LIMIT }
+        Self { running: VecDeque::new(), limit: DOWNLOAD_LIMIT, concurrent_limit: usize::MAX }
     }
 
     /// The most bytes that an operation may download.
@@ -136,6 +138,14 @@ impl Downloads {
             Work::Request(Request::Scan { .. } | Request::Query(_) | Request::Backup(_)) => DOWNLOAD_LIMIT,
             _ => 0,
         }
+    }
+
+    /// Whether an operation must wait for the running downloads. A feed cannot, because it keeps its values only briefly.
+    fn must_wait(&self, work: &Work, bytes: usize) -> bool {
+        let running: usize = self.running.iter().map(|download| download.layout.bytes()).sum();
+        let is_feed =
+            matches!(work, Work::Request(Request::Query(Query::Watch { pattern: Pattern::Feed(_), .. })));
+        running > 0 && running + bytes > self.concurrent_limit && !is_feed
     }
 
     /// Wraps an operation's further attempts, after its answer was too large. Returns false if that cannot help.
@@ -166,11 +176,15 @@ impl Downloads {
             Outcome::Download(reply) => {
                 let DownloadReply::Detached { token, outline } = &**reply else { return false };
                 let source = Source { link, group: op.group, history: op.history, token: *token };
-                if outline.layout().bytes() <= self.limit_of(&op.work).min(DOWNLOAD_LIMIT) {
+                let bytes = outline.layout().bytes();
+                *outcome = if bytes > self.limit_of(&op.work).min(DOWNLOAD_LIMIT) {
+                    too_large(op)
+                } else if self.must_wait(&op.work, bytes) {
+                    Outcome::Refused(Refusal::Overloaded)
+                } else {
                     self.begin_download(now, key, attempt, source, outline.clone(), io);
                     return true;
-                }
-                *outcome = too_large(op);
+                };
                 io.send(source, &DownloadRequest::End(source.token));
             }
             // The reply to a plain attempt says nothing about the wrapped ones.

@@ -15,4 +15,6 @@ pub(super) enum Alarm {
     Reaction,
     /// It continues its command, or its work that waits for further input.
     Resume,
+    /// It continues its `HAYSTACK.CHANGES`.
+    Changes,
 }

@@ -5,6 +5,7 @@ mod orphans;
 pub(super) mod returns;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::Ordering::Relaxed;
 
 use haystack_wire::Instant;
 use haystack_wire::rng::Rng;
@@ -13,6 +14,7 @@ use haystack_wire::time::earliest;
 pub(super) use self::command::{Blocked, End, Needs, Next};
 use self::orphans::Orphans;
 use self::returns::{Popped, Returns};
+use super::clients::Client;
 use super::config::Config;
 use crate::execution::backend::{Backend, ConnectionId};
 use crate::execution::executor::waiters::{Place, Waiters};
@@ -53,6 +55,17 @@ impl BlockedClients {
 
     pub(super) const fn count(&self) -> u64 {
         self.count
+    }
+
+    /// Shows a client as blocked, in `INFO` and to `CLIENT UNBLOCK`.
+    pub(super) fn add(&mut self, client: &Client) {
+        self.count += 1;
+        client.is_blocked.store(true, Relaxed);
+    }
+
+    pub(super) fn remove(&mut self, client: &Client) {
+        self.count -= 1;
+        client.is_blocked.store(false, Relaxed);
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -2,6 +2,7 @@
 
 mod admission;
 mod blocking;
+mod changes;
 mod early;
 mod effects;
 mod failures;
@@ -108,6 +109,7 @@ impl Connection {
                 }
                 self.input.held = Some(Request::resumed(take(words), position));
             }
+            Kind::Alone(Alone::Changes) => self.begin_changes(shared, words, position)?,
             Kind::Multi | Kind::Discard => return self.session.control(command.kind).map(Some),
             Kind::Reset => {
                 shared.stats.own.subscribers -= u64::from(self.subscriber.is_subscribed());

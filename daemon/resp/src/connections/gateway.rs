@@ -122,6 +122,7 @@ impl Gateway {
             tracking: Default::default(),
             key_counter: Default::default(),
             surveys: Default::default(),
+            watches: Default::default(),
             stats: Statistics::new(pool.recent.clone(), Arc::clone(&pool.slow_log), pool.id_base),
             clients: Clients::new(pool.clients.clone(), pool.id_base),
             cluster: Cluster::new(now, pool.primaries.clone()),
@@ -507,6 +508,7 @@ impl Gateway {
             self.shared.pubsub.poll_timeout(backend),
             self.shared.tracking.poll_timeout(now),
             self.shared.blocking.next_wakeup(now, &executor.waiters),
+            self.shared.watches.poll_timeout(),
             self.delayed.front().map(|(at, _)| *at),
             self.shared.alarms.first().map(|(at, ..)| *at),
             self.shared.cluster.next_map_request(backend),
@@ -545,6 +547,9 @@ impl Gateway {
         if self.shared.blocking.next_wakeup(now, &self.shared.executor.waiters).is_some_and(|at| at <= now) {
             self.run_wakeups(now);
         }
+        while let Some(id) = self.shared.watches.pop_due(now) {
+            self.resume_watch(id, None);
+        }
         if self.shared.memory.holders.poll_timeout().is_some_and(|at| at <= now) {
             self.check_holders(now);
         }
@@ -556,6 +561,7 @@ impl Gateway {
             match alarm {
                 Alarm::Reaction => self.update(id, |connection, _| connection.check_reaction(now)),
                 Alarm::Resume => self.update(id, Connection::resume),
+                Alarm::Changes => self.update(id, Connection::wake_changes),
             }
         }
         for _ in 0..self.runnable.len().min(CONNECTIONS_BUDGET) {
@@ -630,6 +636,10 @@ impl Gateway {
                         executor.handle_probe(backend, (owner, id, part), outcome)
                     }
                     Owner::PubSub(request) => pubsub.handle_answer(backend, request, outcome),
+                    Owner::SharedWatch(id, tag) => self.resume_watch(id, Some((tag, outcome))),
+                    Owner::CatchUp(id, number, tag) => {
+                        self.update(id, |it, shared| it.handle_changes(shared, number, (tag, outcome)));
+                    }
                     Owner::Tracker(request) => tracking.handle_answer(now, request, outcome),
                     Owner::Inquiry(group) => executor.activity.handle_answer(now, group, &outcome),
                     Owner::Survey(id) => self.shared.surveys.answers.push((id, outcome)),
@@ -660,6 +670,7 @@ impl Gateway {
         self.logged_out.extend(connection.session.user.is_none().then_some(id));
         connection.tend_subscriber(&mut self.shared);
         connection.review_blocking(&mut self.shared);
+        connection.review_changes(&mut self.shared);
         connection.review_kill(self.shared.now, &mut self.shared.backend, &mut self.shared.clients);
         connection.review_trace(&self.shared.resends);
         connection.publish_write(&self.shared, self.shared.index);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client_core::data::{Answer, Commit, Control, Form, Request};
+use haystack_client_core::data::{Answer, Commit, Control, Form, Request, Tag};
 use haystack_client_core::{AdminTarget, Client, Completion, Error, OpId, Ticket, Usage};
 use haystack_commands::limits::{Limits, TIMEOUT};
 use haystack_commands::locked::Locked;
@@ -95,6 +95,10 @@ pub(crate) enum Owner {
     Part(Reader, usize),
     PubSub(PubSubRequest),
     Tracker(TrackerRequest),
+    /// A request of the connection's `HAYSTACK.CHANGES`, with the number of its attempt to catch up.
+    CatchUp(ConnectionId, u64, Tag),
+    /// A poll of the watch with this ID, which such commands share.
+    SharedWatch(u64, Tag),
     /// The ID of a question to another daemon.
     Survey(u64),
     /// The ID of a query that waits for the keys of blocked clients.
@@ -112,13 +116,14 @@ impl Owner {
     const fn only_peeks(self) -> bool {
         use Owner::{Inquiry, Marker, Parking, PubSub, Tracker, Wait};
         matches!(self, Wait(_) | Parking(_) | PubSub(_) | Tracker(_) | Inquiry(_) | Marker(..))
+            || matches!(self, Self::CatchUp(..) | Self::SharedWatch(..))
             // A fenced node still answers listings, so the sweeps would keep its gateway from withdrawing.
             || matches!(self, Self::Part(Reader::Orphans, _))
     }
 
     /// Whether the request is made even while no command runs.
     const fn is_background(self) -> bool {
-        matches!(self, Self::PubSub(_) | Self::Tracker(_) | Self::Probe(_))
+        matches!(self, Self::PubSub(_) | Self::Tracker(_) | Self::SharedWatch(..) | Self::Probe(_))
     }
 }
 

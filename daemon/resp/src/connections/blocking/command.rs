@@ -1,7 +1,6 @@
 //! The state machine of one blocking command, from its first attempt to its reply. Each step returns the [`Next`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use haystack_client_core::data::Answer;
@@ -449,8 +448,7 @@ impl BlockedClients {
         }
         blocked.is_counted = true;
         self.bytes += blocked.bytes;
-        self.count += 1;
-        blocked.client.is_blocked.store(true, Relaxed);
+        self.add(&blocked.client);
         Ok(())
     }
 
@@ -473,8 +471,7 @@ impl BlockedClients {
         kept.extend(blocked.unblocked.take());
         if blocked.is_counted {
             self.bytes -= blocked.bytes;
-            self.count -= 1;
-            blocked.client.is_blocked.store(false, Relaxed);
+            self.remove(&blocked.client);
         }
         blocked.is_counted
     }

@@ -9,6 +9,7 @@ use haystack_wire::message::inspection::RedisCommand;
 
 use crate::connections::admin::Announcement;
 use crate::connections::blocking::Blocked;
+use crate::connections::changes::Call;
 use crate::connections::clients::Effects;
 use crate::connections::pipeline::Request;
 use crate::connections::work::{Form, Work};
@@ -40,6 +41,7 @@ pub(crate) struct Unconfirmed {
 pub(crate) enum Awaited {
     Unit(Form),
     Blocked(Box<Blocked>),
+    Changes(Box<Call>),
     Walk(Box<Walking>),
     /// The command is this task, which returns its reply.
     Task(Task<Result<Reply, Failure>>),

@@ -111,9 +111,9 @@ impl Connection {
             Kind::Data(_) => return None,
             Kind::Local(Local::Cluster) if self.session.port == Port::Standalone => return None,
             Kind::Local(Local::Cluster)
-            | Kind::Alone(Alone::DbSize | Alone::Flush | Alone::Keys | Alone::RandomKey | Alone::Scan) => {
-                true
-            }
+            | Kind::Alone(
+                Alone::Changes | Alone::DbSize | Alone::Flush | Alone::Keys | Alone::RandomKey | Alone::Scan,
+            ) => true,
             Kind::Alone(Alone::Script) => is_flush(words),
             _ => false,
         };

@@ -1,6 +1,7 @@
 //! Drives a blocking command, and applies its end to the connection.
 
 use haystack_instrument::mutate;
+use haystack_wire::Instant;
 
 use crate::connections::blocking::{Blocked, End, Needs, Next};
 use crate::connections::connection::{Awaited, Connection};
@@ -27,12 +28,7 @@ impl Connection {
         };
         let has_left = blocked.has_left(&self.session, &self.life, &self.arrival);
         if blocking.end(&mut executor.waiters, &mut clients.kept_acks, &mut blocked) {
-            // As in Redis, the wait does not count as the command's time.
-            self.running.time_from(shared.now);
-            // The time spent blocked does not count against the rest of the pipeline.
-            self.arrival.sent_at = shared.now;
-            // If the pipeline blocks again, it goes to the end of the line.
-            self.arrival.timestamp = None;
+            self.discount_wait(shared.now);
         }
         match end {
             End::Served(_, Some(popped)) if has_left => {
@@ -51,6 +47,16 @@ impl Connection {
             End::Failed(failure) => self.fail(shared, &Form::Single, &failure),
             End::Closed => self.close(None),
         }
+    }
+
+    /// Notes the end of a command whose client has counted as blocked.
+    pub(super) const fn discount_wait(&mut self, now: Instant) {
+        // As in Redis, the wait does not count as the command's time.
+        self.running.time_from(now);
+        // The time spent blocked does not count against the rest of the pipeline.
+        self.arrival.sent_at = now;
+        // If the pipeline blocks again, it goes to the end of the line.
+        self.arrival.timestamp = None;
     }
 
     pub(crate) fn wake(&mut self, shared: &mut Shared, is_ahead: bool) {

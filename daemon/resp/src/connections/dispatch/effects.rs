@@ -78,11 +78,11 @@ impl Connection {
                     self.push_notice(stats, Notice::Redirected(invalidation));
                 }
             }
-            Action::Unblock(reply, ack) => {
-                if let Some(Awaited::Blocked(blocked)) = &mut self.awaited {
-                    blocked.unblock(reply, ack);
-                }
-            }
+            Action::Unblock(reply, ack) => match &mut self.awaited {
+                Some(Awaited::Blocked(blocked)) => blocked.unblock(reply, ack),
+                Some(Awaited::Changes(call)) => call.unblock(reply, ack),
+                _ => {}
+            },
             Action::Show(shown) => self.push_lines(stats, shown.as_deref().map(|(frames, _)| frames)),
             Action::Kill(ack) => {
                 self.kill();

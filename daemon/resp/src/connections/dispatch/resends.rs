@@ -70,7 +70,7 @@ impl Connection {
     pub(crate) fn review_trace(&mut self, guard: &Guard) {
         if self.trace.needs_review() {
             // A client waits for a blocking command by choice.
-            let is_blocked = matches!(self.awaited, Some(Awaited::Blocked(_)));
+            let is_blocked = matches!(self.awaited, Some(Awaited::Blocked(_) | Awaited::Changes(_)));
             let has_ended = self.is_answered() || self.is_gone() || is_blocked;
             self.trace.review(guard, &self.session, &self.arrival, &self.life, &self.input, has_ended);
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use haystack_commands::limits::{ENCODED_BYTES_MIN, Limits, TIMEOUT};
 use haystack_commands::protocol::{Protocol, Reply};
+use haystack_wire::message::client::DEFAULT_VALUE_LIMIT;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 
 use super::Gateway;
@@ -108,6 +109,8 @@ impl Gateway {
         shared.backend.limits = shared.config.bulk.small;
         // No budget covers this gateway's reads, so one that meets a long value moves to the bulk lane.
         shared.backend.client.set_download_limit(0);
+        // `HAYSTACK.CHANGES` stays here, so its calls take turns to download theirs.
+        shared.backend.client.set_concurrent_download_limit(DEFAULT_VALUE_LIMIT);
         self.apply_capacity();
     }
 

@@ -101,12 +101,13 @@ impl Gateway {
     }
 
     fn update_share(&mut self) {
-        let Shared { memory, blocking, backend, index, tracking, .. } = &self.shared;
+        let Shared { memory, blocking, backend, index, tracking, watches, .. } = &self.shared;
         let subscriptions = if *index == 0 { backend.audience.local().read().weight } else { 0 };
         let standing = self.connections.len() * memory.connection_bytes()
             + memory.cache_bytes
             + blocking.bytes()
             + tracking.bytes()
+            + watches.bytes()
             + subscriptions;
         if self.is_bulk_lane() {
             // Reservations cover this lane's transactions.

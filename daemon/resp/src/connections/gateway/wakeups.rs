@@ -1,10 +1,12 @@
-//! The gateway's timers and wake-ups for blocking commands.
+//! The gateway's timers and wake-ups for blocking commands, and for `HAYSTACK.CHANGES`.
 
+use haystack_client_core::data::Tag;
 use haystack_wire::Instant;
 
 use super::Gateway;
+use crate::connections::connection::Connection;
 use crate::connections::shared::Shared;
-use crate::execution::backend::ConnectionId;
+use crate::execution::backend::{ConnectionId, Outcome};
 
 impl Gateway {
     /// Whether a stopping gateway still has to find out about popped elements, to put some back, or to report on
@@ -33,6 +35,15 @@ impl Gateway {
                 connection.deliveries.handle_receipt(shared.stats.failures());
             }
         });
+    }
+
+    /// Continues a shared watch, and the calls that wait for its changes.
+    pub(super) fn resume_watch(&mut self, id: u64, answer: Option<(Tag, Outcome)>) {
+        for waiter in self.shared.watches.resume(&mut self.shared.backend, id, answer) {
+            self.update(waiter, Connection::wake_changes);
+        }
+        let Shared { watches, pool, memory, .. } = &mut self.shared;
+        watches.trim(id, (pool.gateways, memory.blocked_bytes_max()));
     }
 
     pub(super) fn run_wakeups(&mut self, now: Instant) {

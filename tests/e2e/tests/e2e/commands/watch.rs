@@ -58,6 +58,59 @@ fn a_watch_prints_each_change_once_and_resumes_from_any_token() {
 }
 
 #[test]
+fn an_initial_watch_prints_the_existing_keys_and_then_their_changes() {
+    let (cluster, mut redis) = with_redis_port(&[]);
+    let cluster = &cluster;
+    for line in ["SET app/a 1", "SET app/ab 2", "SADD app/s x", "SET other 1"] {
+        call::<()>(&mut redis, line);
+    }
+    let [prefix, key, absent] = ["--prefix app/", "app/a --json", "app/"]
+        .map(|keys| spawn(&mut command(cluster, &format!("watch --initial {keys}"))));
+    let mut existing = [(); 3].map(|()| prefix.out.next());
+    existing.sort();
+    assert_eq!(existing, ["put\tapp/a\t1", "put\tapp/ab\t2", "put\t{\"key\":\"app/s\",\"type\":\"set\"}"]);
+    assert_eq!([prefix.out.next(), absent.out.next()], ["synced"; 2]);
+    let next = || {
+        let mut line = serde_json::from_str::<Value>(&key.out.next()).unwrap();
+        (line.as_object_mut().unwrap().remove("version").is_some(), line)
+    };
+    assert_eq!(next(), (true, json!({ "event": "put", "key": "app/a", "value": "1" })));
+    assert_eq!(next(), (false, json!({ "event": "synced" })));
+
+    ok(cluster, "delete app/a");
+    assert_eq!(prefix.out.next(), "delete\tapp/a");
+    assert_eq!(next(), (true, json!({ "event": "delete", "key": "app/a" })));
+    prefix.signal(Signal::INT);
+    assert_eq!(prefix.expect_exit(0), (String::new(), String::new()));
+    fails(cluster, "watch k --initial --resume x", 2, "--initial");
+}
+
+#[test]
+fn an_initial_watch_that_has_missed_changes_starts_over() {
+    let cluster = &Cluster::found(1, &["--partitions=16"]);
+    let watch = spawn(&mut command(cluster, "watch k --initial"));
+    assert_eq!(watch.out.next(), "synced");
+    watch.signal(Signal::STOP);
+    run(cluster, "load -", format!("k\t{}\n", "v".repeat(1 << 19)).repeat(14), 0);
+    ok(cluster, "put k last");
+    watch.signal(Signal::CONT);
+    // A poll that was waiting may still bring the first changes.
+    while watch.out.next() != "reset" {}
+    assert_eq!([watch.out.next(), watch.out.next()], ["put\tk\tlast", "synced"]);
+}
+
+#[test]
+fn a_redis_client_sees_native_writes() {
+    type Changes = (String, Vec<(String, Option<String>, Option<String>)>);
+    let (cluster, mut redis) = with_redis_port(&[]);
+    let (cursor, events): Changes = call(&mut redis, "HAYSTACK.CHANGES app/ 0");
+    assert_eq!(events, [("synced".into(), None, None)]);
+    ok(&cluster, "put app/a 1");
+    let (_, events): Changes = call(&mut redis, &format!("HAYSTACK.CHANGES app/ {cursor} BLOCK 0"));
+    assert_eq!(events, [("put".into(), Some("app/a".into()), Some("1".into()))]);
+}
+
+#[test]
 fn a_closed_pipe_ends_an_idle_watch_and_missed_changes_are_an_error() {
     let cluster = &Cluster::found(1, &["--partitions=16"]);
     let mut process =

@@ -46,7 +46,7 @@ const WRAPPERS: [&str; 3] = [
 
 /// The commands that are not compared, by the reason.
 const EXEMPT: [(&str, &str); 4] = [
-    ("Redis lacks them", "haystack.resolve haystack.token"),
+    ("Redis lacks them", "haystack.changes haystack.resolve haystack.token"),
     ("their replies describe the server", "commandlog info lastsave module monitor role time waitaof"),
     ("a standalone Redis refuses them", "asking cluster readonly readwrite"),
     ("it ends the connection", "quit"),

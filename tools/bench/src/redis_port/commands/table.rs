@@ -218,8 +218,9 @@ mod tests {
     /// These administer a server or a connection, or have no counterpart in Valkey. The rows run in MULTI and EVALSHA.
     const UNTIMED: &str = "\
         acl asking auth client cluster command commandlog config discard evalsha evalsha_ro exec flushall function \
-        haystack.resolve haystack.token hello lastsave latency module monitor multi pfdebug pfselftest psubscribe \
-        punsubscribe quit readonly readwrite reset role slowlog ssubscribe subscribe sunsubscribe unsubscribe waitaof";
+        haystack.changes haystack.resolve haystack.token hello lastsave latency module monitor multi pfdebug \
+        pfselftest psubscribe punsubscribe quit readonly readwrite reset role slowlog ssubscribe subscribe \
+        sunsubscribe unsubscribe waitaof";
 
     #[test]
     fn every_command_has_a_row_or_a_reason_for_none() {
