@@ -22,7 +22,7 @@ use super::failover::Failover;
 use super::memory::Memory;
 use super::session::Session;
 use crate::execution::backend::{self, Backend, Failure};
-use crate::execution::changes::{CatchUp, Ending, SharedWatches};
+use crate::execution::changes::{CatchUp, Ending, PrefixWatches};
 
 /// How often a waiting call asks the leaders itself, while the shared watch cannot serve it.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -33,7 +33,7 @@ const RUNNING_RANGE_BYTES: usize = 384;
 /// What the steps of a call use.
 pub(super) struct Needs<'a> {
     pub(super) backend: &'a mut Backend,
-    pub(super) watches: &'a mut SharedWatches,
+    pub(super) watches: &'a mut PrefixWatches,
     pub(super) blocking: &'a mut BlockedClients,
     pub(super) alarms: &'a mut Alarms,
     pub(super) memory: &'a Memory,

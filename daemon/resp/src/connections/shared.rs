@@ -23,7 +23,7 @@ use super::session::Session;
 use super::statistics::Statistics;
 use crate::execution::backend::{Backend, ConnectionId};
 use crate::execution::census::KeyCounter;
-use crate::execution::changes::SharedWatches;
+use crate::execution::changes::PrefixWatches;
 use crate::execution::executor::Executor;
 use crate::execution::survey::Surveys;
 use crate::execution::tracking::Tracking;
@@ -45,7 +45,7 @@ pub(super) struct Shared {
     pub(super) executor: Executor,
     pub(super) key_counter: KeyCounter,
     pub(super) surveys: Surveys,
-    pub(super) watches: SharedWatches,
+    pub(super) watches: PrefixWatches,
 
     pub(super) blocking: BlockedClients,
     pub(super) clients: Clients,

@@ -13,7 +13,7 @@ use haystack_commands::protocol::Limit;
 use haystack_wire::ids::Slot;
 
 pub(crate) use self::catch_up::{CatchUp, Ending};
-pub(crate) use self::shared::SharedWatches;
+pub(crate) use self::shared::PrefixWatches;
 use super::backend::{Failure, Outcome};
 
 /// A reply ends with the page or the log entry that reaches this size.

@@ -65,7 +65,7 @@ impl Watch {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct SharedWatches {
+pub(crate) struct PrefixWatches {
     by_prefix: BTreeMap<Bytes, Watch>,
     prefixes: BTreeMap<u64, Bytes>,
     last_id: u64,
@@ -75,7 +75,7 @@ pub(crate) struct SharedWatches {
     tail_bytes: usize,
 }
 
-impl SharedWatches {
+impl PrefixWatches {
     pub(crate) const fn bytes(&self) -> usize {
         self.poll_bytes + self.tail_bytes
     }

@@ -216,6 +216,46 @@ fn a_client_that_falls_behind_the_shared_watch_misses_nothing() {
 }
 
 #[test]
+fn a_large_flush_reports_every_key_and_a_later_listing_omits_them_at_once() {
+    let store = Settings::single(1).start();
+    let redis = &mut store.raw(0);
+    load(redis, "MSET", "k# 1", 1500);
+    let mut watcher = Watcher::synced(redis, "k");
+    ask(redis, "FLUSHDB;SET kept 1");
+    let mut listed = Watcher::new("k").call(redis, "COUNT 2000");
+    listed.retain(|event| !event.starts_with("delete"));
+    assert_eq!(listed, ["put kept 1", "synced"]);
+    let mut events = Vec::new();
+    while events.len() <= 1500 {
+        events.extend(watcher.call(redis, "BLOCK 0"));
+    }
+    let expected = (0..1500).map(|key| format!("delete k{key}")).chain(["put kept 1".to_owned()]);
+    assert!(sorted(events) == sorted(expected.collect()));
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn the_shared_watches_are_limited_and_an_unused_one_makes_room() {
+    let store = Settings { threads: 4, ..Settings::single(16) }.start();
+    let mut waiting = Vec::new();
+    // Each poll has a copy of its prefix, so a few long prefixes reach the limit.
+    let (watcher, mut refused) = loop {
+        let mut redis = store.on_thread(0);
+        let watcher = Watcher::synced(&mut redis, &format!("{}{}", waiting.len(), "p".repeat(60_000)));
+        let reply = ask(&mut redis, &watcher.line("BLOCK 1"));
+        if reply.starts_with('-') {
+            assert!(reply.contains("too many prefixes"), "{reply}");
+            break (watcher, redis);
+        }
+        send(&mut redis, &watcher.line("BLOCK 0"));
+        waiting.push(redis);
+    };
+    waiting.pop();
+    store.until("a disconnect", || store.metric(0, "blocked_clients") == waiting.len() as u64);
+    assert!(watcher.clone().call(&mut refused, "BLOCK 1").is_empty());
+}
+
+#[test]
 fn a_long_value_is_listed_and_reported() {
     let store = Settings::single(1).start();
     let redis = &mut store.raw(0);
@@ -243,6 +283,7 @@ fn calls_take_turns_if_their_long_values_are_too_many() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_rare_caller_gets_its_changes_and_a_late_one_starts_over() {
     let store = Settings::single(1).start();
     let redis = &mut store.raw(0);
