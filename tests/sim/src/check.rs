@@ -5,6 +5,7 @@ mod hosts;
 pub(crate) mod linear;
 pub(crate) mod maps;
 pub(crate) mod medium;
+pub(crate) mod mirrors;
 pub(crate) mod model;
 pub(crate) mod reference;
 pub(crate) mod references;

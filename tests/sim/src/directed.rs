@@ -354,6 +354,7 @@ table! {
         ScopeUndrained => Workload::Redis("listings"),
         ScopeUnchecked => Workload::Redis("listings"),
         ListingOutsideScope => Workload::Redis("listings"),
+        SyncedBeforeReplay => Workload::Combined([Feature::Mirrors, Feature::Splits]),
         FenceOnlySamePartition => Workload::Combined([Feature::Redis, Feature::StalledDisks]),
         FlushHidesLaterWrites => Workload::Combined([Feature::Flushes, Feature::Upgrade]),
         EvictionIgnoresGoal => Workload::Combined([Feature::Eviction, Feature::Operations]),

@@ -156,6 +156,9 @@ features! {
     /// Native watches.
     Watches = "watches", 50 %, needs [Operations],
         sets "", shown by "operations/watch_events";
+    /// Native watches that start from the current state.
+    Mirrors = "mirrors", 40 %, needs [Operations],
+        sets "", shown by "operations/mirrors_synced";
     /// Commits that take many log entries.
     LargeCommits = "large_commits", 50 %, needs [Operations],
         sets "", shown by "operations/large_commits";
@@ -201,6 +204,9 @@ features! {
     /// Redis clients log in, and some flush their keys, or the prefix of the native locks.
     Flushes = "flushes", 50 %, needs [Redis],
         sets "resp_users", shown by "operations/keys_flushed redis/keys_found_flushed";
+    /// `HAYSTACK.CHANGES`, with cursors that move between the gateways.
+    Changes = "changes", 40 %, needs [Redis],
+        sets "", shown by "redis/mirrors_synced redis/changes_read";
     /// Scripts and transactions list keys that other clients add.
     Listings = "listings", 50 %, needs [Redis],
         sets "", shown by "redis/listings_isolated";

@@ -18,6 +18,7 @@ pub(crate) mod io;
 pub(crate) mod large;
 pub(crate) mod listings;
 pub(crate) mod locks;
+pub(crate) mod mirrors;
 mod mixed;
 mod overflow;
 mod reference;
@@ -31,6 +32,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::check::Check;
+use crate::check::mirrors::Mirror;
 use crate::check::references::ReferenceLogs;
 use crate::coverage::Coverage;
 use crate::scenario::operations::{Mix, Workload};
@@ -50,6 +52,7 @@ pub(crate) struct Observed {
     pub(crate) backups: Vec<backups::File>,
     listings: Vec<listings::Listing>,
     pub(crate) watches: Vec<watches::Watch>,
+    mirrors: Vec<Mirror>,
     tenures: Vec<locks::Tenure>,
     /// The keys of the expiry workload, in the order of their creation.
     expiring: Vec<Bytes>,
@@ -83,6 +86,7 @@ impl Observed {
             overflow::check(&references.evictions, &scenario.caches)?;
         }
         watches::check(&self.watches, references, false)?;
+        crate::check::mirrors::check(&self.mirrors, references)?;
         if mix.has_reference { reference::check_once(&self.calls, references) } else { Ok(()) }
     }
 

@@ -19,6 +19,7 @@
 
 mod caches;
 mod call;
+mod changes;
 pub(crate) mod connection;
 mod dependencies;
 mod driver;

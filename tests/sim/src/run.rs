@@ -136,6 +136,7 @@ fn run_once(seed: u64, options: &Options) -> Report {
             check_operations(&sim.world)?;
             sim.world.record.redis.borrow_mut().settle_sequences(&sim.world.record.references.commits)?;
             sim.world.record.redis.borrow().check()?;
+            sim.world.record.redis.borrow().check_mirrors(&sim.world.record.references)?;
         }
         course?;
         check_history(&sim.world, &mut searches)?;

@@ -14,7 +14,7 @@ use haystack_wire::message::plan::{PlanId, Purpose};
 use haystack_wire::message::view::{StopSign, ViewStart};
 use haystack_wire::slot::slot_of;
 
-use super::model::{Commit, Eviction, large};
+use super::model::{Changed, Commit, Eviction, large};
 use super::reference::{Applied, ReferenceLog};
 use super::views::Tally;
 use super::{Check, ensure, hosts};
@@ -249,6 +249,20 @@ impl ReferenceLogs {
     /// A group's reference log, if it has one yet.
     pub(crate) fn get(&self, group: GroupId) -> Option<&ReferenceLog> {
         self.groups.get(&group)
+    }
+
+    /// All changes of each key, and the partition that has the key in the end.
+    pub(crate) fn histories(&self) -> BTreeMap<&Bytes, (GroupId, &[Changed])> {
+        let mut histories: BTreeMap<_, (_, &[Changed])> = BTreeMap::new();
+        for (group, reference) in self.iter() {
+            for (key, past) in reference.model.histories() {
+                // After a split both partitions have a key's history, so use the longer one, or else the later.
+                if histories.get(key).is_none_or(|(_, known)| known.len() <= past.len()) {
+                    histories.insert(key, (group, past));
+                }
+            }
+        }
+        histories
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (GroupId, &ReferenceLog)> {

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use haystack_core::config::Config;
 use haystack_core::directory::identity_file::Intent;
+use haystack_core::mutation::Mutation;
 use haystack_core::node::Node;
 use haystack_core::storage;
 use haystack_memory::Budget;
@@ -16,7 +17,7 @@ use crate::admin::Administrator;
 use crate::check::{Check, Property, Violation};
 use crate::disk::Files;
 use crate::monitor::media::{check_notices, replay_medium};
-use crate::operations::{User, spawn_workloads};
+use crate::operations::{User, mirrors, spawn_workloads};
 use crate::redis::{self, Driver};
 use crate::scenario::gateways::{Gateways, Workload, default_bulk};
 use crate::scenario::shape::Provisioning;
@@ -142,6 +143,10 @@ fn new_actor(sim: &mut Cluster, host: usize, now: u64, rng: Rng) -> Actor {
         let user = actor.user.insert(User::new(world.dice.fork(), mix, Rc::clone(&world.record.observed)));
         if host != world.auditor() {
             spawn_workloads(user, mix, host, number == 0);
+            if mix.mirrors {
+                let syncs_early = world.setup.mutations.contains(Mutation::SyncedBeforeReplay);
+                user.spawn(false, |io| mirrors::work(io, syncs_early));
+            }
             if number == 0 && world.scenario.redis.is_some_and(|gateways| gateways.runs(Workload::Strings)) {
                 // The client's own host may already identify a watcher of the native workloads.
                 let watcher = world.unused_host();

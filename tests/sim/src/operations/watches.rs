@@ -171,12 +171,7 @@ fn reports_freeing(event: &Event, changes: &[Changed]) -> bool {
 /// Checks that each watch reported every key's changes in order and without gaps since it was established. With
 /// `is_settled`, it must also have reported the latest change.
 pub(crate) fn check(watches: &[Watch], references: &ReferenceLogs, is_settled: bool) -> Check {
-    // After a split both partitions have a key's history, so use the longer one, or else the later.
-    let mut histories: BTreeMap<&Bytes, &[Changed]> = BTreeMap::new();
-    for (key, past) in references.iter().flat_map(|(_, reference)| reference.model.histories()) {
-        let longest = histories.entry(key).or_default();
-        *longest = if past.len() >= longest.len() { past } else { longest };
-    }
+    let histories = references.histories();
     for watch in watches {
         let what = format!("the watch of {:?} on host {}", watch.pattern, watch.host);
         let Some(established) = watch.established else {
@@ -192,7 +187,7 @@ pub(crate) fn check(watches: &[Watch], references: &ReferenceLogs, is_settled: b
             seen.entry(&event.key).or_default().push(event);
         }
         for (key, events) in seen {
-            let past = histories[key];
+            let (_, past) = histories[key];
             let required = past.partition_point(|change| change.time <= established);
             let may_begin = |at: &usize| {
                 let change = &past[*at];

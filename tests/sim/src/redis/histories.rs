@@ -1,6 +1,7 @@
 //! What each workload records in the ledger, and the checks of those records. The workloads have the same module names.
 
 pub(super) mod caches;
+pub(super) mod changes;
 pub(super) mod dependencies;
 pub(super) mod flushes;
 pub(super) mod groups;

@@ -8,9 +8,12 @@ use haystack_wire::level::Level;
 use haystack_wire::message::data::Change;
 
 use super::call::WriteOutcome;
-use super::histories::{caches, dependencies, flushes, groups, listings, messages, models, queues, wakeups};
+use super::histories::{
+    caches, changes, dependencies, flushes, groups, listings, messages, models, queues, wakeups,
+};
 use crate::check::model::{Commit, Eviction};
-use crate::check::{Check, ensure};
+use crate::check::references::ReferenceLogs;
+use crate::check::{Check, ensure, mirrors};
 use crate::coverage::Coverage;
 use crate::scenario::gateways::POLICY_DATABASE;
 
@@ -69,6 +72,7 @@ pub(crate) struct Ledger {
     /// Keys that exist and are never deleted.
     pub(super) stable: BTreeSet<String>,
     pub(super) scans: Vec<Scan>,
+    pub(super) watchers: Vec<changes::Watcher>,
     /// The keys that clients cache.
     pub(super) cached: Vec<caches::Key>,
     /// The stored names of the keys that were ever evicted.
@@ -194,6 +198,10 @@ impl Ledger {
             }
         }
         Ok(())
+    }
+
+    pub(crate) fn check_mirrors(&self, references: &ReferenceLogs) -> Check {
+        mirrors::check(self.watchers.iter().map(|watcher| &watcher.mirror), references)
     }
 
     pub(crate) fn check(&self) -> Check {

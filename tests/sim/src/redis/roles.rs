@@ -4,8 +4,8 @@ use std::pin::Pin;
 
 use super::connection::Connection;
 use super::{
-    Gateways, caches, dependencies, flushes, groups, listings, lock_flushes, messages, models, notifications,
-    policies, queues, wakeups, workloads,
+    Gateways, caches, changes, dependencies, flushes, groups, listings, lock_flushes, messages, models,
+    notifications, policies, queues, wakeups, workloads,
 };
 use crate::check::Check;
 use crate::scenario::gateways::Workload;
@@ -49,6 +49,7 @@ pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<>
     });
     workloads
         .chain(roles![notifications::listen].repeat(settings.notifies.into()))
+        .chain(roles![changes::watch, changes::write, changes::watch].repeat(settings.mirrors.into()))
         .chain(roles![policies::work].repeat(settings.sets_policies.into()))
         .chain(roles![flushes::work, flushes::work].repeat(settings.flushes.into()))
         .chain(roles![lock_flushes::work, lock_flushes::hold].repeat(settings.flushes.into()))

@@ -200,6 +200,7 @@ fn set_native_workloads(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut
         mix.workloads[workload as usize] = drawn(feature).is_some();
     }
     mix.overflows = drawn(Feature::Eviction).is_some();
+    mix.mirrors = drawn(Feature::Mirrors).is_some();
     mix.is_short_of_memory |= mix.overflows || drawn(Feature::Full).is_some();
     // Such writes can fill a page of keys or changes, which does not fit in the small windows of some seeds.
     if mix.overflows {
@@ -237,5 +238,7 @@ fn set_gateways(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenari
     settings.notifies = drawn(Feature::Notifications).is_some();
     settings.sets_policies = drawn(Feature::Policies).is_some();
     settings.flushes = drawn(Feature::Flushes).is_some();
+    settings.mirrors = drawn(Feature::Changes).is_some();
+    settings.loses_changes = scenario.operations.is_some_and(|mix| mix.has_bulk || mix.is_short_of_memory);
     settings.is_unguarded = drawn(Feature::Unguarded).is_some();
 }

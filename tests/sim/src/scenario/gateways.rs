@@ -85,6 +85,10 @@ pub(crate) struct Gateways {
     pub(crate) sets_policies: bool,
     /// Whether clients must log in, and some of them flush.
     pub(crate) flushes: bool,
+    /// Whether clients keep copies of some keys with `HAYSTACK.CHANGES`.
+    pub(crate) mirrors: bool,
+    /// Whether a partition may drop changes that these clients have yet to read.
+    pub(crate) loses_changes: bool,
     /// Whether the resend guard is off.
     pub(crate) is_unguarded: bool,
     /// The native clients, besides the first.

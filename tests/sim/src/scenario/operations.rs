@@ -68,6 +68,8 @@ pub(crate) struct Mix {
     pub(crate) is_short_of_memory: bool,
     /// Whether the clients write more to a cache than fits.
     pub(crate) overflows: bool,
+    /// Whether the clients keep copies of some keys, with watches that start from the current state.
+    pub(crate) mirrors: bool,
     /// Whether answers are compared with the reference log. If not, only each workload's own checker runs.
     pub(crate) has_reference: bool,
 }
@@ -98,6 +100,7 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
         has_bulk: dice.chance(80_000) && enabled("bulk") && workloads[Workload::Watches as usize],
         is_short_of_memory: scenario.memory_limit.is_some(),
         overflows: false,
+        mirrors: false,
         has_reference: enabled("reference"),
     };
     scenario.operations = Some(mix);

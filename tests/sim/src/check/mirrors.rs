@@ -1,0 +1,128 @@
+//! Checks the copies that watchers keep, natively and through `HAYSTACK.CHANGES`.
+//!
+//! Once a copy is synced, its keys of each partition must be as they were at one position of that partition's log, and that
+//! position must never decrease. The only latitude is that a watcher learns of an expiry when the key is freed.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_wire::ids::GroupId;
+use haystack_wire::message::data::EventKind;
+
+use super::model::Changed;
+use super::references::ReferenceLogs;
+use super::{Check, ensure};
+
+/// The prefix of the mirrored keys. It lies within the one that Redis clients flush.
+pub(crate) const PREFIX: &str = "flushed/mirrored/";
+/// Most of these names share a partition, so that a write can change several pages of its listing.
+pub(crate) const NAMES: [&str; 10] =
+    ["a{1}", "b{1}", "c{1}", "d{1}", "e{1}", "a{2}", "d{2}", "e{2}", "b", "c"];
+
+/// A synced copy.
+#[derive(Debug)]
+struct State {
+    /// The keys and their values. A collection has an empty one.
+    keys: BTreeMap<Bytes, Bytes>,
+    /// The copy must reflect all changes before this time.
+    fresh_at: u64,
+}
+
+/// One watcher's copy, from its start until it is reset or given up.
+#[derive(Debug, Default)]
+pub(crate) struct Mirror {
+    /// The prefix of the stored keys.
+    prefix: Bytes,
+    keys: BTreeMap<Bytes, Bytes>,
+    pub(crate) is_synced: bool,
+    states: Vec<State>,
+}
+
+impl Mirror {
+    pub(crate) fn new(prefix: Bytes) -> Self {
+        Self { prefix, ..Self::default() }
+    }
+
+    pub(crate) fn apply(&mut self, key: Bytes, value: Option<Bytes>) {
+        match value {
+            Some(value) => self.keys.insert(key, value),
+            None => self.keys.remove(&key),
+        };
+    }
+
+    pub(crate) fn sync(&mut self) -> Check {
+        ensure!(!self.is_synced, Watch, "a watcher of {:?} is told twice that it is synced", self.prefix);
+        self.is_synced = true;
+        Ok(())
+    }
+
+    /// Notes that the application looks at the copy, and expects all changes before `fresh_at` in it.
+    pub(crate) fn look(&mut self, fresh_at: u64) {
+        if self.is_synced {
+            self.states.push(State { keys: self.keys.clone(), fresh_at });
+        }
+    }
+}
+
+/// The changes of each key of one partition.
+type Histories<'a> = Vec<(&'a Bytes, &'a [Changed])>;
+
+pub(crate) fn check<'a>(mirrors: impl IntoIterator<Item = &'a Mirror>, references: &ReferenceLogs) -> Check {
+    let histories = references.histories();
+    for mirror in mirrors {
+        let mut partitions: BTreeMap<GroupId, Histories> = BTreeMap::new();
+        for (key, (group, past)) in histories.iter().filter(|(key, _)| key.starts_with(&mirror.prefix)) {
+            partitions.entry(*group).or_default().push((key, past));
+        }
+        let is_known = |key: &Bytes| key.starts_with(&mirror.prefix) && histories.contains_key(key);
+        let stranger = mirror.states.iter().flat_map(|state| state.keys.keys()).find(|key| !is_known(key));
+        ensure!(stranger.is_none(), Watch, "the copy of {:?} has the key {stranger:?}", mirror.prefix);
+        for (group, histories) in partitions {
+            check_partition(mirror, group, &histories)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_partition(mirror: &Mirror, group: GroupId, histories: &Histories) -> Check {
+    let mut position = 0;
+    for (number, State { keys, fresh_at }) in mirror.states.iter().enumerate() {
+        let required = histories.iter().flat_map(|(_, past)| *past).filter(|change| change.time < *fresh_at);
+        let least = required.map(|change| change.version.index.0 + 1).fold(position, u64::max);
+        let found = first_match(keys, histories, least);
+        ensure!(
+            found.is_some(),
+            Watch,
+            "copy {number} of {:?} is no state of group {group} from index {least} on: {keys:?}",
+            mirror.prefix
+        );
+        position = found.unwrap_or(least);
+    }
+    Ok(())
+}
+
+/// The first position from `least` on at which a partition had these keys.
+fn first_match(keys: &BTreeMap<Bytes, Bytes>, histories: &Histories, mut least: u64) -> Option<u64> {
+    loop {
+        let mut firsts = histories.iter().map(|(key, past)| first_with(keys.get(*key), past, least));
+        let latest = firsts.try_fold(least, |latest, first| Some(latest.max(first?)))?;
+        if std::mem::replace(&mut least, latest) == latest {
+            return Some(latest);
+        }
+    }
+}
+
+/// The first position from `least` on at which a key had this value. A position reflects the entries below it.
+fn first_with(value: Option<&Bytes>, past: &[Changed], least: u64) -> Option<u64> {
+    (0..=past.len()).find_map(|applied| {
+        let (earlier, later) = past.split_at(applied);
+        let stored = match earlier.last() {
+            Some(Changed { kind: EventKind::Put(value), .. }) => Some(value),
+            _ => None,
+        };
+        let first = earlier.last().map_or(0, |change| change.version.index.0 + 1).max(least);
+        // An expired key is freed by its next change at the latest.
+        let next = later.iter().find(|change| change.kind != EventKind::Expired);
+        (stored == value && next.is_none_or(|next| first <= next.version.index.0)).then_some(first)
+    })
+}
