@@ -14,6 +14,7 @@ mod blind_writes;
 mod blocking;
 mod bulk;
 mod caches;
+mod changes;
 mod contention;
 mod copies;
 mod databases;
