@@ -10,7 +10,7 @@ use crate::process::now;
 use crate::samples::{Samples, Unit};
 use crate::system::{Product, System, thread_usage};
 use crate::variants::Variant;
-use crate::{Fallible, interrupt, runner};
+use crate::{Fallible, interrupt};
 
 pub(super) const NAME: &str = "commands";
 /// The numbers of elements in each collection.
@@ -22,6 +22,8 @@ const DURATION_DIVISOR: u32 = 100;
 const PIPELINE_DEPTH: usize = 16;
 const SCRIPT: &str = "return redis.call(unpack(ARGV))";
 const WORST_ROWS: usize = 10;
+/// Only this many rows of each size, those with the highest ratios in the first run, are measured in the further runs.
+const REPEATED_ROWS: usize = 2 * WORST_ROWS;
 
 /// How a client sends the commands of a row.
 #[derive(Clone, Copy)]
@@ -146,26 +148,40 @@ fn measure(options: &Options, variant: Variant, len: usize, ratios: &mut Samples
             || names.any(|name| options.commands.iter().any(|it| it.eq_ignore_ascii_case(name)))
     };
     let mut result = Ok(());
-    runner::compare(options.common.runs, table::rows().filter(is_selected).collect::<Vec<_>>(), |_, row| {
-        let row = row.replace('#', &(len / 2).to_string()).replace("$$", &len.to_string());
+    let mut highest_ratio = |row: &str| -> Fallible<f64> {
+        interrupt::check()?;
+        let mut highest = 0.0;
         // Most round trips pay for a majority's answer, which would hide the cost of the command itself. A ratio of 0 thus
         // says only that the command is no costlier than our INCR.
         let fixed = ours.cost("INCR n", Way::Alone)?;
-        for (column, way) in WAYS.into_iter().filter(|(_, way)| way.suits(&row)) {
+        for (column, way) in WAYS.into_iter().filter(|(_, way)| way.suits(row)) {
             let title = format!("`{row}` among {len}");
             match valkey
-                .cost(&row, way)
-                .and_then(|theirs| Ok((ours.cost(&row, way)? - fixed).max(0.0) / theirs))
+                .cost(row, way)
+                .and_then(|theirs| Ok((ours.cost(row, way)? - fixed).max(0.0) / theirs))
             {
-                Ok(ratio) => ratios.add(title, column, Unit::Ratio, ratio),
+                Ok(ratio) => {
+                    ratios.add(title, column, Unit::Ratio, ratio);
+                    highest = ratio.max(highest);
+                }
                 Err(error) => {
                     eprintln!("{title}, {column}: {error}");
                     result = Err("some commands have failed".into());
                 }
             }
         }
-        Ok(())
-    })?;
+        Ok(highest)
+    };
+    let mut rows = Vec::new();
+    for row in table::rows().filter(is_selected) {
+        let row = row.replace('#', &(len / 2).to_string()).replace("$$", &len.to_string());
+        rows.push((highest_ratio(&row)?, row));
+    }
+    rows.sort_by(|(a, _), (b, _)| b.total_cmp(a));
+    rows.truncate(REPEATED_ROWS);
+    for _ in 1..options.common.runs.get() {
+        rows.iter().try_for_each(|(_, row)| highest_ratio(row).map(drop))?;
+    }
     result
 }
 
