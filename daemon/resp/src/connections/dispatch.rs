@@ -118,6 +118,9 @@ impl Connection {
                 self.session.reset(shared.logins.default_user(self.session.port));
                 return Ok(Some(Reply::Status("RESET".into())));
             }
+            Kind::Alone(Alone::Script) if let Some(step) = self.reload(shared, words) => {
+                self.begin_run(shared, step, position)
+            }
             Kind::Exec if self.begin_run_with_transaction(shared, command, position) => {}
             Kind::Exec => self.begin_transaction(shared, position)?,
             Kind::Quit => {

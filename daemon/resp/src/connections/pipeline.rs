@@ -21,6 +21,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Range, RangeBounds};
 
 use haystack_commands::protocol::size_of_words;
+use haystack_wire::database::Database;
 use haystack_wire::message::directory::PartitionMap;
 
 pub(super) use self::arrival::{Arrival, PIECE_BYTES_MIN, PIECE_GAP_MAX};
@@ -79,6 +80,8 @@ pub(super) struct Run {
     pub(super) has_deadline: bool,
     /// Whether the first command must wait for the memory of its reply.
     pub(super) needs_memory: bool,
+    /// The database of the requests that join next, if the run has a `SELECT`.
+    pub(super) database: Option<Database>,
 }
 
 impl Run {
@@ -162,6 +165,7 @@ impl Run {
     #[inline]
     fn shrink(&mut self) {
         if self.is_empty() {
+            self.database = None;
             self.steps.shrink_to(KEPT_STEPS);
             self.layout.shrink_to(KEPT_STEPS);
         }

@@ -180,6 +180,10 @@ impl Scripts {
         }
     }
 
+    pub(super) fn has(&self, hash: &Hash) -> bool {
+        self.sources.read().get(hash).is_some()
+    }
+
     pub(super) fn cached(&self) -> usize {
         self.sources.read().len()
     }

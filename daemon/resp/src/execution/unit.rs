@@ -564,6 +564,10 @@ impl Unit {
 
     /// Makes the unit load scripts only into this gateway's cache. Returns whether it would have stored any.
     pub(super) fn make_loads_local(&mut self) -> bool {
+        // Another command may have caused the refusal, so a pipeline is divided first.
+        if self.is_pipeline() {
+            return false;
+        }
         let mut would_store = false;
         for step in &mut self.steps {
             if let Step::Script(call) = step

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use haystack_commands::protocol::Reply;
-use haystack_commands::table::{Alone, Command, Kind, Local};
+use haystack_commands::table::{Alone, Command, Kind, Local, PubSub};
 
 use crate::connections::config::Port;
 use crate::connections::connection::{Awaited, Connection};
@@ -66,6 +66,8 @@ impl Connection {
         words: &[Bytes],
         (position, is_resumed): (u64, bool),
     ) -> Result<bool, Reply> {
+        let shares_count =
+            self.arrival.shares_count(command.kind == Kind::PubSub(PubSub::Inspect), is_resumed);
         if !is_resumed {
             if !self.session.is_in_transaction() && command.kind != Kind::Local(Local::Client) {
                 self.cache.begin_command();
@@ -89,6 +91,7 @@ impl Connection {
             || matches!(command.kind, Kind::PubSub(_) | Kind::Exec);
         let Shared { pubsub, backend, .. } = shared;
         if involves_pubsub
+            && !shares_count
             && let Some(gate) = self.subscriber.gate(pubsub, backend, &self.session, command, words)?
             && !pubsub.pass(backend, self.id, gate, self.deadline)
         {

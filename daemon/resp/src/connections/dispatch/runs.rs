@@ -1,8 +1,9 @@
 //! Collects consecutive requests in a [run](crate::connections::pipeline::Run), so that they share commits.
 //!
-//! A request joins a run unless it waits for something other than its keys, or changes how later requests are handled.
-//! So commands on keys and scripts join, and so do `PING`, `WAIT` and the like, which are *passive*. A transaction of
-//! such commands joins as a whole, unless it watches keys.
+//! A request joins a run unless it waits for something other than its keys, or changes more about later requests than
+//! their database. So commands on keys, scripts, loads of known scripts and `SELECT` join, and so do `PING`, `WAIT` and the
+//! like, which are *passive*. A transaction of such commands joins as a whole, unless it watches keys or selects another
+//! database.
 //!
 //! Any other request is held until the run is answered. That may be in the middle of a transaction, which then continues
 //! as if no run had preceded it.
@@ -13,10 +14,11 @@ use bytes::Bytes;
 use haystack_commands::blocking::Blocking;
 use haystack_commands::op::Op;
 use haystack_commands::protocol::{OK, Parsed, Reply, size_of_words};
-use haystack_commands::table::{Command, Kind, Local};
+use haystack_commands::table::{Alone, Command, Kind, Local};
 
 use crate::connections::connection::Connection;
 use crate::connections::pipeline::{Request, Stepless};
+use crate::connections::scripts::Loads;
 use crate::connections::session::Exec;
 use crate::connections::shared::Shared;
 use crate::connections::work::{Form, Work};
@@ -61,15 +63,20 @@ impl Connection {
 
     /// Adds the requests that follow in the input to the run.
     pub(super) fn extend_run(&mut self, shared: &mut Shared) {
+        // A `SELECT` applies to the requests behind it at once, but to the connection only when it is answered.
+        let answered_database = self.session.database;
+        self.session.database = self.run.database.unwrap_or(answered_database);
         // While a slot is redirected, each command must be checked for that slot.
         while self.run.has_room()
             && self.knowledge.redirected_slot(shared.now).is_none()
             && let Some(mut request) = self.next_request(&shared.memory, &mut shared.stats.own)
         {
             if self.join(shared, &mut request).is_none() {
-                return self.input.held = Some(request);
+                self.input.held = Some(request);
+                break;
             }
         }
+        self.session.database = answered_database;
     }
 
     /// Adds a request to the run, and takes its words. `None` if it is invalid or must wait.
@@ -88,8 +95,11 @@ impl Connection {
             return None;
         }
         match command.kind {
-            Kind::Data(_) | Kind::Eval { .. } if !is_in_transaction => {
-                let step = self.step(shared, command, words).ok()?;
+            Kind::Data(_) | Kind::Eval { .. } | Kind::Alone(Alone::Script) if !is_in_transaction => {
+                let step = match command.kind {
+                    Kind::Alone(_) => self.reload(shared, words)?,
+                    _ => self.step(shared, command, words).ok()?,
+                };
                 if as_blocking(&step).is_some() || !self.cache.may_track_together(self.run.get(0)?, &step) {
                     return None;
                 }
@@ -109,6 +119,12 @@ impl Connection {
                 self.running.push(command, take(words));
                 self.join_transaction(shared);
             }
+            Kind::Local(Local::Select) if !is_in_transaction => {
+                self.local(shared, Local::Select, words).ok()?;
+                self.run.database = Some(self.session.database);
+                self.run.push_stepless(Stepless::Local(Local::Select, words.clone()));
+                self.running.push(command, take(words));
+            }
             _ if !self.may_join(shared, command, words) => return None,
             Kind::Local(local) if !is_in_transaction => {
                 self.run.push_stepless(Stepless::Local(local, words.clone()));
@@ -123,6 +139,14 @@ impl Connection {
             }
         }
         Some(())
+    }
+
+    /// The step of a `SCRIPT LOAD` whose script is in the cache already, and which so changes nothing for later requests.
+    pub(super) fn reload(&self, shared: &Shared, words: &[Bytes]) -> Option<Step> {
+        let is_load = self.intake.is_none() && words[1].eq_ignore_ascii_case(b"load");
+        let context = is_load.then(|| shared.context(&self.session))?;
+        let step = shared.scripts.script_step(&self.session, context, words, &mut Loads::default()).ok()?;
+        matches!(&step, Step::Script(call) if shared.scripts.has(&call.hash)).then_some(step)
     }
 
     /// Whether the connection gets pushes or is shown to monitors. Both have their order by the commands that begin.
@@ -178,7 +202,14 @@ impl Connection {
                 Stepless::Answered(reply) => self.reply(&reply),
                 Stepless::Queued => self.reply_queued(),
                 Stepless::Local(local, words) => {
+                    // Samples take the database of their keys from the connection.
+                    if local == Local::Select && step > 0 {
+                        self.finish_commands(shared);
+                    }
                     let reply = self.local(shared, local, &words).unwrap_or_else(|error| error);
+                    if local == Local::Select {
+                        self.publish_profile();
+                    }
                     self.reply(&reply);
                 }
             }

@@ -37,6 +37,16 @@ pub(crate) struct Arrival {
     /// The events since the last [`Self::stamp`].
     has_input: bool,
     has_closed: bool,
+    count: Count,
+}
+
+/// How far the latest `PUBSUB` has got, if neither input nor another command has followed it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Count {
+    #[default]
+    None,
+    Waiting,
+    Done,
 }
 
 impl Arrival {
@@ -65,8 +75,24 @@ impl Arrival {
 
     pub(crate) const fn handle_input(&mut self, bytes: usize, pauses: bool) {
         self.bytes = self.bytes.saturating_add(bytes);
+        self.count = Count::None;
         self.has_input |= !self.was_paused;
         self.was_paused |= pauses;
+    }
+
+    /// Notes a command, and returns whether it is a `PUBSUB` that need not wait for the other daemons' subscriptions. The
+    /// previous command has then fetched those after this one had arrived.
+    #[inline]
+    pub(crate) fn shares_count(&mut self, is_count: bool, is_resumed: bool) -> bool {
+        let shares = is_count && self.count == Count::Done;
+        self.count = match self.count {
+            _ if !is_count => Count::None,
+            Count::None if is_resumed => Count::None,
+            Count::Waiting if is_resumed => Count::Done,
+            Count::None | Count::Waiting => Count::Waiting,
+            Count::Done => Count::Done,
+        };
+        shares
     }
 
     pub(crate) const fn handle_close(&mut self) {
