@@ -52,6 +52,10 @@ levels! {
         IdleSettings,
         /// The refusals and responses that `Outcome::without_reasons` replaces. Only the ends of the link must support it.
         Reasons,
+        /// Renames that copy nothing: `Base::Adopted` and `Patch::source`.
+        Adoption,
+        /// `Select::Fields`.
+        FieldLists,
     }
 }
 

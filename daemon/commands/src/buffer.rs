@@ -11,6 +11,7 @@
 
 mod bounds;
 mod cells;
+mod changed_blocks;
 mod collection;
 pub mod costs;
 mod cuts;
@@ -43,6 +44,7 @@ use crate::limits::Limits;
 use crate::protocol::{Reply, WRONG_TYPE};
 pub(crate) use bounds::over_limit;
 use cells::Cells;
+use changed_blocks::ChangedBlocks;
 pub(crate) use collection::{Collection, row_bytes};
 pub use journal::Effects;
 pub use listings::{Listed, Listing, Listings};
@@ -141,10 +143,13 @@ impl Draft {
         self.stored.kind != Type::Stream && self.rows(self.stored.kind.main_index()) == 0
     }
 
-    fn edit(&self, key: &Bytes, expiry: Expiry, rows: Vec<RowState>) -> Edit {
+    fn edit(&self, key: &Bytes, expiry: Expiry, rows: Vec<RowState>, limits: &Limits) -> Edit {
+        // A large commit moves rows between slots by itself.
+        let adopts = limits.allows_moves && !limits.policy().commits_in_parts;
         let base = match &self.origin {
             None => Base::Empty,
             Some(origin) if origin == key => Base::Own,
+            Some(origin) if adopts && slot_of(origin) != slot_of(key) => Base::Adopted(origin.clone()),
             Some(origin) => Base::Moved(origin.clone()),
         };
         Edit { kind: self.stored.kind, base, metadata: self.metadata.clone(), expiry, rows }
@@ -182,6 +187,9 @@ struct Cell {
     is_stored: bool,
     is_written: bool,
     has_new_deadline: bool,
+    /// Set while only patches have changed a string that was read whole. An interpreter commits nothing, and needs none.
+    #[serde(skip)]
+    changed_blocks: Option<Box<ChangedBlocks>>,
 }
 
 impl Cell {
@@ -220,6 +228,7 @@ impl Cell {
         entry.kind = draft.as_ref().map(|draft| draft.stored.kind);
         self.draft = draft;
         self.lacks_value = false;
+        self.changed_blocks = None;
     }
 
     fn expire(&mut self, expiry: Expiry) {
@@ -350,7 +359,7 @@ impl WriteBuffer {
                 need.read_value(false);
             }
         } else if is_lacking {
-            self.misses.of(key).read_value(false);
+            self.misses.of(cell.string_origin(key)).read_value(false);
         }
         if is_lacking { Err(self.interrupt()) } else { Ok(()) }
     }
@@ -471,9 +480,13 @@ impl WriteBuffer {
         Ok(())
     }
 
-    /// Moves a key that exists to another name. The rows of a collection are not read if the replicas can move them.
+    /// Moves a key that exists to another name. A collection or a long string is not read if the replicas can move it.
     pub(crate) fn rename(&mut self, from: &Bytes, to: &Bytes) -> Result<(), Reply> {
-        if self.draft_mut(from).is_some() && (self.limits.allows_moves || slot_of(from) == slot_of(to)) {
+        let is_movable = |cell: &Cell| match cell.draft {
+            Some(_) => self.limits.allows_moves || slot_of(from) == slot_of(to),
+            None => self.limits.allows_moves && cell.is_sparse(),
+        };
+        if self.cells.get(from).is_some_and(is_movable) {
             self.apply(to, Write::Take(from.clone()));
         } else {
             self.copy(from, to)?;
@@ -510,16 +523,25 @@ impl WriteBuffer {
                 cell.expire(expiry);
             }
             (Write::Patch(offset, bytes), _) => {
-                self.written_bytes += cell.patch(offset, bytes, &mut self.meter)
+                let changed = cell.blocks_after(offset, bytes.len()).filter(|_| self.limits.allows_patches);
+                self.written_bytes += cell.patch(offset, bytes, &mut self.meter);
+                cell.changed_blocks = changed.map(Box::new);
             }
             (Write::Expire(expiry), _) => cell.expire(expiry),
             (Write::Delete, _) => drop(cell.take()),
-            (Write::Take(_), _) => {
+            (Write::Take(from), _) => {
                 *cell = Cell {
                     has_new_deadline: true,
                     is_guess: false,
                     is_stored: cell.is_stored,
+                    changed_blocks: None,
                     ..taken.unwrap_or_default()
+                };
+                // An interpreter is not trusted to know whether the replicas can move a string.
+                if self.limits.allows_moves
+                    && let Some(sparse) = cell.entry.as_mut().and_then(|entry| entry.sparse.as_mut())
+                {
+                    Arc::make_mut(sparse).origin.get_or_insert(from);
                 }
             }
             (Write::Clear(kind), old) => {
@@ -570,6 +592,12 @@ impl WriteBuffer {
         self.written_bytes
     }
 
+    /// The number of rows read and written so far.
+    #[cfg(test)]
+    pub(crate) const fn work(&self) -> u64 {
+        self.work
+    }
+
     /// The number of changes made to the buffer so far.
     pub const fn writes(&self) -> u64 {
         self.writes
@@ -616,8 +644,15 @@ impl WriteBuffer {
                     let expiry =
                         if cell.has_new_deadline { Expiry::of(*ttl_ms, *date) } else { Expiry::Keep };
                     push(match &cell.draft {
-                        Some(draft) => Action::Edit(Box::new(draft.edit(key, expiry, rows(draft)))),
-                        None if let Some(sparse) = sparse => Action::Patch(Box::new(sparse.patch(expiry))),
+                        Some(draft) => {
+                            Action::Edit(Box::new(draft.edit(key, expiry, rows(draft), &self.limits)))
+                        }
+                        None if let Some(sparse) = sparse => {
+                            Action::Patch(Box::new(sparse.patch(key, expiry)))
+                        }
+                        None if let Some(changed) = &cell.changed_blocks => {
+                            Action::Patch(Box::new(changed.patch(value, expiry)))
+                        }
                         None => Action::Put { value: value.clone(), expiry },
                     });
                 }

@@ -90,6 +90,8 @@ pub(crate) enum Prefetch {
     Parts(fn(&[Bytes], &mut Need)),
     /// The value of the first key only.
     Source,
+    /// The same, but only the length of a long string.
+    SourceLength,
     /// The rows of the fields or members that follow the key, at this distance from each other.
     Names(usize),
     /// The rows of the members of a sorted set. The request ends with groups of this many words, each with its member last.
@@ -333,7 +335,10 @@ impl Request {
         };
         // Any word may become an element. A command on strings checks the length of its result instead.
         if *access != Access::Read
-            && !matches!(prefetch, Prefetch::Value | Prefetch::Parts(_) | Prefetch::Source)
+            && !matches!(
+                prefetch,
+                Prefetch::Value | Prefetch::Parts(_) | Prefetch::Source | Prefetch::SourceLength
+            )
         {
             self.words.iter().try_for_each(|word| self.context.check_value(word.len()))?;
         }
@@ -391,7 +396,7 @@ impl Request {
         let by_name =
             |name: &Bytes| need.select(Select::Row { index: Index::Names, subkey: names::subkey(name) }, 0);
         match self.definition.prefetch {
-            Prefetch::Head | Prefetch::Value | Prefetch::Source => {}
+            Prefetch::Head | Prefetch::Value | Prefetch::Source | Prefetch::SourceLength => {}
             Prefetch::Names(step) => {
                 self.words.iter().skip(1 + self.keys.len()).step_by(step).for_each(by_name)
             }

@@ -122,10 +122,13 @@ pub struct Limits {
     pub passes: u32,
     /// Whether a unit may remove ranges of rows without reading them.
     pub allows_cuts: bool,
-    /// Whether a unit may move a collection to another slot without reading it.
+    /// Whether a unit may rename a long string, or move a collection to another slot, without reading it. The ordinary lane
+    /// allows that for each transaction that lies in one partition.
     pub allows_moves: bool,
     /// Whether a unit reads and writes only parts of long strings. A large commit cannot hold such writes.
     pub allows_patches: bool,
+    /// Whether the leaders can list the fields of a hash without their values.
+    pub allows_field_lists: bool,
     /// The lane that has these limits.
     pub lane: Lane,
 }
@@ -151,6 +154,7 @@ impl Limits {
         allows_cuts: false,
         allows_moves: false,
         allows_patches: true,
+        allows_field_lists: false,
         lane: Lane::Ordinary,
     };
 

@@ -351,6 +351,16 @@ impl Native {
     }
 
     pub(crate) fn execute(&self, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+        // The value was read for the key, but a rename may have replaced it with a string that was not.
+        if self.needs_value() && !self.allows_parts() {
+            let mut ready = Ok(());
+            self.for_each_change(|key, _| {
+                if buffer.get(key).is_some_and(|entry| entry.sparse.is_some()) {
+                    ready = buffer.require(key, true);
+                }
+            });
+            ready?;
+        }
         let entry = buffer.get(&self.key);
         if self.has_wrong_type(entry) {
             return Err(WRONG_TYPE);

@@ -83,7 +83,8 @@ impl Op {
                         key,
                         matches!(
                             (request.definition.prefetch, at),
-                            (Prefetch::Value | Prefetch::Parts(_), _) | (Prefetch::Source, 0)
+                            (Prefetch::Value | Prefetch::Parts(_), _)
+                                | (Prefetch::Source | Prefetch::SourceLength, 0)
                         ),
                     );
                 }
@@ -97,7 +98,9 @@ impl Op {
     pub fn allows_parts(&self) -> bool {
         match self {
             Self::Native(native) => native.allows_parts(),
-            Self::Family(request) => matches!(request.definition.prefetch, Prefetch::Parts(_)),
+            Self::Family(request) => {
+                matches!(request.definition.prefetch, Prefetch::Parts(_) | Prefetch::SourceLength)
+            }
             Self::List(_) | Self::Flush(_) | Self::Publish { .. } => false,
         }
     }

@@ -12,8 +12,8 @@
 //! | Rows | Slot, ID and index (3 to 6 bytes for the first 500 million collections), then the subkey | Bytes |
 //! | Garbage | Slot and ID of a deleted collection | |
 //!
-//! IDs come from a counter in the partition's state. Rows do not contain the user's key, so a rename within a slot moves
-//! only the head.
+//! IDs come from a counter in the partition's state. Rows do not contain the user's key, so a rename moves only the head,
+//! even to another slot (`split_tree/displaced.rs`).
 //!
 //! | Native operation on a collection | Result |
 //! |---|---|
@@ -41,9 +41,12 @@ mod garbage;
 mod hidden;
 mod strings;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use haystack_wire::message::data::{Action, Op};
 use haystack_wire::message::rows::{Base, Head, Index, Row};
+use haystack_wire::slot::slot_of;
 
 use crate::deadlines::Deadlines;
 use crate::layout::{Collection, CollectionId, RowKey};
@@ -115,7 +118,7 @@ impl<'a> Collections<'a> {
                 Base::Own => self.hiding(key).is_some_and(|it| {
                     self.visible(&it).hides_any(edit.rows.iter().map(|row| (row.index, &row.subkey)))
                 }),
-                Base::Moved(source) => self.is_hiding(source),
+                Base::Moved(source) | Base::Adopted(source) => self.is_hiding(source),
             },
             // A patch cannot change a collection, but released replicas let it wait, and all must apply a log alike.
             Action::Patch(patch) => {
@@ -154,8 +157,9 @@ impl<'a> Collections<'a> {
     pub fn check(self) -> Result<(), &'static str> {
         let mut ids = Vec::new();
         let mut owned = 0;
+        let mut displaced = BTreeMap::new();
         for row in self.0.table(Table::Heads).iter(None) {
-            let Collection { id, head, hidden } =
+            let Collection { id, is_displaced, head, hidden } =
                 Collection::decode(&row.key, row.value).ok_or("a head cannot be decoded")?;
             if hidden.is_some() && (!self.is_hiding(&row.key) || self.0.row(Table::Locks, &row.key).is_some())
             {
@@ -179,8 +183,12 @@ impl<'a> Collections<'a> {
             if rank(id) + head.names + head.order != rank(CollectionId { number: id.number + 1, ..id }) {
                 return Err("the tree's counts do not match its rows");
             }
+            displaced.extend(is_displaced.then(|| (id, slot_of(&row.key))));
             ids.push(id);
             owned += head.names + head.order;
+        }
+        if displaced != *self.0.table(Table::Rows).tree.displaced() {
+            return Err("a split would separate rows from their head");
         }
         for id in self.garbage_ids() {
             ids.push(id);

@@ -4,61 +4,23 @@ use haystack_wire::codec::{Decode as _, Encode as _, Reader, put_varint, varint_
 use haystack_wire::ids::Slot;
 use haystack_wire::message::data::TransactionId;
 use haystack_wire::message::large::{Cut, LARGE_SEQ};
-use haystack_wire::message::rows::{Head, Index};
+use haystack_wire::message::rows::Head;
 use haystack_wire::slot::slot_of;
 
+pub(super) use crate::row_keys::{CollectionId, RowKey};
 use crate::tables::leading_number;
-use crate::tree::{Key, Stored};
+use crate::tree::Stored;
 
-/// The most bytes that precede the subkey in a row's key: a slot and a varint.
-const ROW_PREFIX_MAX: usize = 10;
+/// Precedes the slot of a displaced collection's ID. No cut begins with this byte.
+const DISPLACED_MARK: u8 = 0;
 
-/// A key of `Table::Rows`.
-pub(super) type RowKey = Key;
-
-/// Identifies a collection's rows, whichever key owns them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct CollectionId {
-    pub(super) slot: Slot,
-    pub(super) number: u64,
-}
-
-impl CollectionId {
-    /// The key of a row: the slot, twice the number plus the index as a varint, and the subkey. Varints sort like their
-    /// values, so a collection's rows are adjacent, with [`Index::Names`] first.
-    pub(super) fn row_key(self, index: Index, subkey: &[u8]) -> RowKey {
-        let mut prefix = [0; ROW_PREFIX_MAX];
-        let number = 2 * self.number + index as u64;
-        prefix[..2].copy_from_slice(&self.slot.0.to_be_bytes());
-        put_varint(&mut &mut prefix[2..], number);
-        let mut key = RowKey::from(&prefix[..2 + varint_len(number)]);
-        key.extend_from_slice_copy(subkey);
-        key
-    }
-
-    /// The lowest possible key of the collection's rows. It is also the collection's key in `Table::Garbage`.
-    pub(super) fn first_key(self) -> RowKey {
-        self.row_key(Index::Names, &[])
-    }
-
-    /// Reverses [`Self::row_key`].
-    pub(super) fn split_row_key(key: &[u8]) -> Option<(Self, Index, &[u8])> {
-        let mut reader = Reader::new(key);
-        let slot = Slot(reader.u16("slot").ok()?);
-        let number = reader.varint("collection").ok()?;
-        Some((Self { slot, number: number / 2 }, Index::ALL[(number % 2) as usize], reader.rest()))
-    }
-
-    /// Whether this key of `Table::Rows` belongs to the collection.
-    pub(super) fn owns(self, key: &[u8]) -> bool {
-        Self::split_row_key(key).is_some_and(|(id, ..)| id == self)
-    }
-}
-
-/// A row of `Table::Heads`. Its value is the number of the ID as a varint, the encoded head, and any hidden cut.
+/// A row of `Table::Heads`. Its value is the number of the ID as a varint, the encoded head, the slot of the ID if the
+/// collection is displaced, and any hidden cut.
 #[derive(Clone, Debug)]
 pub(super) struct Collection {
     pub(super) id: CollectionId,
+    /// Whether the slot of the ID differs from that of the key.
+    pub(super) is_displaced: bool,
     /// The summary of all stored rows, including the hidden ones.
     pub(super) head: Head,
     /// The cut that readers already see, and whose rows a large commit is still freeing.
@@ -68,17 +30,24 @@ pub(super) struct Collection {
 impl Collection {
     pub(super) fn decode(key: &[u8], row: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(row);
-        let id = CollectionId { slot: slot_of(key), number: reader.varint("collection").ok()? };
+        let number = reader.varint("collection").ok()?;
         let head = Head::decode(&mut reader).ok()?;
+        let is_displaced = reader.rest().first() == Some(&DISPLACED_MARK);
+        reader.take(is_displaced.into(), "mark").ok()?;
+        let slot = if is_displaced { Slot::decode(&mut reader).ok()? } else { slot_of(key) };
         let hidden =
             if reader.remaining() > 0 { Some(Box::new(Cut::decode(&mut reader).ok()?)) } else { None };
-        Some(Self { id, head, hidden })
+        Some(Self { id: CollectionId { slot, number }, is_displaced, head, hidden })
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut value = Vec::with_capacity(varint_len(self.id.number) + self.head.encoded_len());
         put_varint(&mut value, self.id.number);
         self.head.encode(&mut value);
+        if self.is_displaced {
+            value.push(DISPLACED_MARK);
+            self.id.slot.encode(&mut value);
+        }
         self.hidden.iter().for_each(|cut| cut.encode(&mut value));
         value
     }

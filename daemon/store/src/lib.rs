@@ -109,6 +109,7 @@ mod remains;
 mod removals;
 mod replies;
 mod restore;
+mod row_keys;
 mod rows;
 mod scopes;
 mod sessions;

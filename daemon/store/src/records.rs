@@ -85,14 +85,21 @@ impl<'a> Records<'a> {
         self.views().map(|view| view.rank(key)).sum()
     }
 
-    /// The records from this rank on. Needs [`SlotRule::Leading`](crate::split_tree::SlotRule::Leading), under which the
-    /// outgoing records are adjacent.
+    /// The records from this rank on.
     pub(super) fn iter_at(self, rank: u64) -> Walk<'a> {
         let staying = self.staying();
-        let Some((outgoing, lowest)) = self.outgoing().and_then(|it| Some((it, it.select(0)?))) else {
-            return Walk::One(staying.iter_at(rank));
-        };
-        let within = rank.saturating_sub(staying.rank(&lowest.key)).min(outgoing.len());
+        let Some(outgoing) = self.outgoing() else { return Walk::One(staying.iter_at(rank)) };
+        // A binary search finds how many outgoing records precede the rank.
+        let mut bounds = 0..outgoing.len().min(rank);
+        while !bounds.is_empty() {
+            let middle = bounds.start.midpoint(bounds.end);
+            if outgoing.select(middle).is_some_and(|it| middle + staying.rank(&it.key) < rank) {
+                bounds.start = middle + 1;
+            } else {
+                bounds.end = middle;
+            }
+        }
+        let within = bounds.start;
         Walk::Two(Box::new([staying.iter_at(rank - within).peekable(), outgoing.iter_at(within).peekable()]))
     }
 

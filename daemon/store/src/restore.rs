@@ -12,12 +12,14 @@ use haystack_wire::message::client::{Effect, KEY_LIMIT, Outcome, SESSION_WINDOW,
 use haystack_wire::message::data::TRANSACTION_BYTES_MAX;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::snapshot::Part;
+use haystack_wire::slot::slot_of;
 use thiserror::Error;
 
 use crate::digest::{BlockSum, Digest, KeyHash};
 use crate::frozen::{
     FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, FrozenId, HAS_ORIGIN, range,
 };
+use crate::layout::Collection;
 use crate::limits::Limits;
 use crate::locks::Locker;
 use crate::machine::Store;
@@ -358,6 +360,11 @@ impl Restore {
             if is_duplicate {
                 return Err(RestoreError::Malformed("duplicate row"));
             }
+            if table == Table::Heads
+                && let Some(collection) = Collection::decode(key, value.value()).filter(|it| it.is_displaced)
+            {
+                rows.trees.tree_mut(Some(Table::Rows)).assign(collection.id, slot_of(key));
+            }
         }
         Ok(())
     }
@@ -469,7 +476,9 @@ fn check_record(rows: &Rows, table: Option<Table>, key: &[u8], version: Version)
     }
     let is_owned = match table.map_or(SlotRule::UserKeyAt(0), Table::slot_rule) {
         SlotRule::UserKeyAt(prefix) => rows.check_owned(key.get(prefix..).unwrap_or_default()).is_ok(),
-        rule => rows.owned(rule.slot(key)).is_ok(),
+        // Displaced collections, and their garbage, have rows of any slot.
+        SlotRule::Leading => true,
+        rule @ SlotRule::Trailing => rows.owned(rule.slot(key)).is_ok(),
     };
     if !is_owned {
         return Err(RestoreError::Malformed("a key of another group"));

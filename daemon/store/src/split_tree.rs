@@ -4,7 +4,10 @@
 //! therefore prepared incrementally: outgoing records move to a second tree in key order, and a record's key and slot
 //! determine which tree holds it. This does not affect the replicated state.
 
+mod displaced;
 mod mutations;
+
+use std::collections::BTreeSet;
 
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::layout::size::Size;
@@ -12,7 +15,9 @@ use haystack_wire::slot::slot_of;
 
 use crate::defrag::Defrag;
 use crate::digest::{Digest, KeyHash};
+use crate::row_keys::CollectionId;
 use crate::tree::{Change, Column, Key, Shape, Stored, Tree};
+use displaced::Displaced;
 
 /// Records copied per step before they are removed from the source tree.
 const BATCH: usize = 64;
@@ -24,7 +29,7 @@ const COST: usize = 1024;
 pub(super) enum SlotRule {
     /// A user's key follows this many bytes.
     UserKeyAt(usize),
-    /// The first two bytes are the slot.
+    /// The first two bytes are the slot, unless the key is that of a [displaced] collection's row.
     Leading,
     /// The last two bytes are the slot.
     Trailing,
@@ -47,6 +52,7 @@ pub(super) struct SplitTree {
     tree: Tree,
     outgoing: Option<Box<Outgoing>>,
     rule: SlotRule,
+    displaced: Displaced,
     /// The units of budget spent so far on moving records between the two trees.
     split_work: u64,
 }
@@ -56,7 +62,6 @@ pub(super) struct SplitTree {
 struct Outgoing {
     /// The first slot of the new group.
     at: Slot,
-    rule: SlotRule,
     tree: Tree,
     /// The digest of the records in `tree`.
     digest: Digest,
@@ -64,16 +69,15 @@ struct Outgoing {
     from: Option<Box<[u8]>>,
     /// The outgoing records up to and including this key have been moved. `None` once all have been.
     upto: Option<Box<[u8]>>,
+    /// The collections whose rows may lie in the wrong tree.
+    unsettled: BTreeSet<CollectionId>,
 }
 
 impl Outgoing {
-    fn has(&self, key: &[u8]) -> bool {
-        let is_gathered = self.upto.as_deref().is_none_or(|upto| key <= upto);
-        is_gathered && self.from.as_deref().is_none_or(|from| key > from) && self.goes(key)
-    }
-
-    fn goes(&self, key: &[u8]) -> bool {
-        self.rule.slot(key) >= self.at
+    /// Whether the preparation has passed this key, and has not been undone there.
+    fn has_passed(&self, key: &[u8]) -> bool {
+        self.upto.as_deref().is_none_or(|upto| key <= upto)
+            && self.from.as_deref().is_none_or(|from| key > from)
     }
 }
 
@@ -93,7 +97,13 @@ impl SplitTree {
     }
 
     const fn of(tree: Tree) -> Self {
-        Self { tree, outgoing: None, rule: SlotRule::UserKeyAt(0), split_work: 0 }
+        Self {
+            tree,
+            outgoing: None,
+            rule: SlotRule::UserKeyAt(0),
+            displaced: Displaced::new(),
+            split_work: 0,
+        }
     }
 
     /// The tree of the records that are not gathered for a split.
@@ -107,10 +117,18 @@ impl SplitTree {
         Some(&self.outgoing.as_ref()?.tree)
     }
 
+    /// Whether the outgoing tree has this key, or would get it.
+    fn is_outgoing(&self, outgoing: &Outgoing, key: &[u8]) -> bool {
+        let belongs = outgoing.has_passed(key) && self.slot(key) >= outgoing.at;
+        let other = if belongs { &self.tree } else { &outgoing.tree };
+        // A row stays where it is, and a new one goes where it belongs. So writes never add to the rows left to move.
+        belongs != (outgoing.is_unsettled(key) && other.main().get(key).is_some())
+    }
+
     /// The tree for `key`.
     #[inline]
     pub(super) fn holding(&self, key: &[u8]) -> &Tree {
-        self.outgoing.as_ref().filter(|outgoing| outgoing.has(key)).map_or(&self.tree, |it| &it.tree)
+        self.outgoing.as_ref().filter(|it| self.is_outgoing(it, key)).map_or(&self.tree, |it| &it.tree)
     }
 
     pub(super) fn defragment(&mut self, defrag: &mut Defrag) -> bool {
@@ -144,7 +162,8 @@ impl SplitTree {
         change: impl FnOnce(&mut Tree, &mut Digest) -> R,
     ) -> R {
         let before = *digest;
-        let (tree, part) = match self.outgoing.as_deref_mut().filter(|outgoing| outgoing.has(key)) {
+        let is_outgoing = self.outgoing.as_ref().is_some_and(|it| self.is_outgoing(it, key));
+        let (tree, part) = match self.outgoing.as_deref_mut().filter(|_| is_outgoing) {
             Some(outgoing) => (&mut outgoing.tree, Some(&mut outgoing.digest)),
             None => (&mut self.tree, None),
         };
@@ -193,20 +212,21 @@ impl SplitTree {
             let batch = left.min(BATCH);
             let spent = match &mut self.outgoing {
                 Some(outgoing) if outgoing.at != at || outgoing.from.is_some() => self.put_back(batch),
-                Some(outgoing) if outgoing.upto.is_none() => return true,
-                Some(_) => self.gather_some(batch),
+                Some(outgoing) if outgoing.upto.is_some() => self.gather_some(batch),
+                Some(outgoing) if outgoing.unsettled.is_empty() => return true,
+                Some(_) => self.settle_some(batch),
                 None => {
                     let tree = Tree::new(new, self.tree.shape());
                     let digest = Digest::NOTHING;
                     let start: Box<[u8]> = match self.rule {
+                        SlotRule::Leading if self.displaced.is_empty() => at.0.to_be_bytes().into(),
                         // Starting after the empty key misses nothing: it has slot 0, which never moves.
-                        SlotRule::UserKeyAt(_) | SlotRule::Trailing => Box::default(),
-                        SlotRule::Leading => at.0.to_be_bytes().into(),
+                        _ => Box::default(),
                     };
                     let from = None;
                     let upto = Some(start);
-                    self.outgoing =
-                        Some(Box::new(Outgoing { at, rule: self.rule, tree, digest, from, upto }));
+                    let unsettled = BTreeSet::new();
+                    self.outgoing = Some(Box::new(Outgoing { at, tree, digest, from, upto, unsettled }));
                     0
                 }
             };
@@ -227,9 +247,12 @@ impl SplitTree {
     }
 
     pub(super) fn is_gathered(&self, at: Slot) -> bool {
-        self.outgoing
-            .as_ref()
-            .is_some_and(|outgoing| outgoing.at == at && outgoing.from.is_none() && outgoing.upto.is_none())
+        self.outgoing.as_ref().is_some_and(|outgoing| {
+            outgoing.at == at
+                && outgoing.from.is_none()
+                && outgoing.upto.is_none()
+                && outgoing.unsettled.is_empty()
+        })
     }
 
     pub(super) fn split_cost(&self) -> u64 {
@@ -242,10 +265,9 @@ impl SplitTree {
 
     /// Moves one batch to the outgoing tree and returns its cost.
     fn gather_some(&mut self, batch: usize) -> usize {
-        let Some(outgoing) = &mut self.outgoing else { return 0 };
-        let Some(upto) = &outgoing.upto else { return 0 };
+        let Some(mut outgoing) = self.outgoing.take() else { return 0 };
         let mut moved = Vec::new();
-        let mut records = self.tree.iter_all(Some(upto));
+        let mut records = self.tree.iter_all(outgoing.upto.as_deref());
         let mut last = Key::new();
         let mut cost = 0;
         outgoing.upto = loop {
@@ -255,7 +277,7 @@ impl SplitTree {
             }
             cost += 1;
             last = Key::from(key);
-            if outgoing.goes(key) {
+            if self.slot(key) >= outgoing.at {
                 cost += (key.len() + stored.value.len()) / COST;
                 outgoing.tree.put(column, key, stored.version, stored.contents());
                 outgoing.digest.add_record(KeyHash::new(key), stored.fingerprint(), stored.version);
@@ -264,6 +286,7 @@ impl SplitTree {
         };
         drop(records);
         moved.iter().for_each(|(key, column)| self.tree.update(*column, key, |_| (Change::Remove, ())));
+        self.outgoing = Some(outgoing);
         cost
     }
 
@@ -294,6 +317,7 @@ impl SplitTree {
     pub(super) fn split(&mut self, at: Slot, new: GroupId) -> (Self, Digest) {
         while !self.gather(at, new, usize::MAX) {}
         let outgoing = self.outgoing.take().expect("all are gathered");
-        (Self::of(outgoing.tree).with_rule(self.rule), outgoing.digest)
+        let displaced = self.displaced.extract_if(.., |_, slot| *slot >= at).collect();
+        (Self { displaced, rule: self.rule, ..Self::of(outgoing.tree) }, outgoing.digest)
     }
 }

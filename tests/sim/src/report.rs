@@ -113,6 +113,8 @@ pub(crate) fn count_all(sim: &mut Cluster, searches: SearchCounts) {
                 ("keys_evicted", rare.keys_evicted),
                 ("keys_flushed", rare.keys_flushed),
                 ("blind_writes", rare.blind_writes),
+                ("adopted_collections", rare.adopted_collections),
+                ("adopted_strings", rare.adopted_strings),
                 ("prepares", rare.prepares),
                 ("blocked_by_locks", rare.blocked),
                 ("locks_split", rare.locks_split),

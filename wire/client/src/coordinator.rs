@@ -167,7 +167,7 @@ impl Coordinator {
             Err(Error::Refused(Refusal::TooLarge { limit })) => *limit == TRANSACTION_BYTES_MAX as u64,
             _ => false,
         };
-        is_too_large && !self.is_reading() && self.commit.is_bare()
+        is_too_large && !self.is_reading() && self.commit.is_bare() && !self.commit.transaction.adopts()
     }
 
     /// The key by which the transaction's ticket is routed to its primary partition.

@@ -11,6 +11,7 @@ use haystack_wire::message::fetch::KeyRequest;
 
 use crate::completion::OpId;
 use crate::coordinator::{Coordinator, Phase};
+use crate::error::Usage;
 use crate::key::Key;
 use crate::ledger::Ledger;
 use crate::ops::{Entry, Op, Ops, State};
@@ -63,6 +64,10 @@ impl Transactions {
         if first == primary || map.group_of(first) == map.group_of(primary) {
             coordinator.phase = Phase::Executing;
             return None;
+        }
+        // A split between `Prepare` and `Finish` could separate a key from its source.
+        if coordinator.commit.transaction.adopts() {
+            return Some(Step::Fail(Usage::NoPartition { first, last: primary }.into()));
         }
         // The try holds no lock yet, so no `Prepare` waits for it. A latch that it holds times out.
         if !self.has_room(finishing) || self.deferred.front().is_some_and(|first| *first != entry.key) {

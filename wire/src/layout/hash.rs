@@ -44,6 +44,14 @@ impl Field {
     }
 }
 
+/// The value of a field's row, as it would be if the field's value were empty.
+pub fn without_value(row_value: &[u8]) -> &[u8] {
+    let mut reader = Reader::new(row_value);
+    let len = reader.varint("ordinal").and_then(|_| reader.size(row_value.len(), "tail"));
+    let tail = len.and_then(|len| reader.take(len, "tail"));
+    &row_value[..row_value.len() - tail.map_or(0, |_| reader.remaining())]
+}
+
 /// The ordinal in the value of a field's row.
 pub fn ordinal_of(row_value: &[u8]) -> u32 {
     Reader::new(row_value).varint("ordinal").unwrap_or(0) as u32

@@ -207,7 +207,7 @@ fn visit_response(response: &mut Response, visit: &mut impl FnMut(&mut Bytes, us
         match found {
             Found::Row(state) => state.value.iter_mut().for_each(|value| visit(value, ROW_BYTES_MAX)),
             Found::Rows { rows, .. } => visit_rows(rows, visit),
-            Found::Rank { .. } | Found::Mismatches { .. } => {}
+            Found::Rank { .. } | Found::Mismatches { .. } | Found::Fields(_) => {}
         }
     }
 }

@@ -4,6 +4,7 @@
 //! have metadata that no collection can have: the bytes `bf ff ff ff`, followed by the string's length and growth as varints.
 //!
 //! - Each run of a patch is a row in `Index::Order`, which has an offset of 4 bytes as its subkey.
+//! - A patch with a source begins with the byte 254, which is no type, and the source's key.
 //! - A read asks for parts with `Selector::Parts`, for a key whose value it requests. The key's
 //!   `Select::Range` selections then count bytes, up to 1 MiB each.
 //! - For a string above 16 KiB, the answer has an empty value and an excerpt. Each range in it has an offset as its first
@@ -16,7 +17,7 @@ use bytes::{BufMut, Bytes};
 
 use super::expiry::Expiry;
 use super::format::{Amount, Blob, Format, Many};
-use super::limits::LARGE_VALUE_LIMIT;
+use super::limits::{KEY_LIMIT, LARGE_VALUE_LIMIT};
 use super::metadata::{len_in, metadata_of};
 use super::rows::{EDITED_ROWS_MAX, Excerpt, Found, Head, Index, ROW_BYTES_MAX, Row, Type};
 use crate::codec::{Decode, DecodeError, Encode, Reader};
@@ -33,6 +34,10 @@ pub type Run = (usize, Bytes);
 /// It has no effect on a key that is absent or a collection, or on a string that it does not [fit](Self::fits).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Patch {
+    /// Another key, whose string first replaces whatever this key holds. The rules of
+    /// [`Base::Adopted`](super::rows::Base::Adopted) apply. If the source has no string that the patch fits, this key is
+    /// deleted.
+    pub source: Option<Bytes>,
     /// A shorter string is first padded with zeros to this length.
     pub len: usize,
     /// The most bytes that this adds. Leaders admit the patch on this figure.
@@ -46,10 +51,12 @@ pub struct Patch {
 impl Patch {
     /// The type, the base and the mark of the metadata.
     const START: [u8; 6] = [2, 2, 0xbf, 0xff, 0xff, 0xff];
+    const SOURCE_MARK: u8 = 254;
+    const SOURCE: Blob = Blob(KEY_LIMIT);
 
     /// Whether the bytes after the tag of an edit are those of a patch.
     pub(super) fn matches(bytes: &[u8]) -> bool {
-        bytes.starts_with(&Self::START)
+        bytes.starts_with(&Self::START) || bytes.first() == Some(&Self::SOURCE_MARK)
     }
 
     /// The index and the subkey of each row of the edit whose bytes the patch has.
@@ -96,6 +103,10 @@ impl Format<Run> for AsRow {
 
 impl Encode for Patch {
     fn encode<B: BufMut>(&self, out: &mut B) {
+        if let Some(source) = &self.source {
+            out.put_u8(Self::SOURCE_MARK);
+            Self::SOURCE.put(source, out);
+        }
         out.put_slice(&Self::START);
         Amount.put(&(self.len as u64), out);
         Amount.put(&(self.growth as u64), out);
@@ -105,13 +116,19 @@ impl Encode for Patch {
 
     fn encoded_len(&self) -> usize {
         let lengths = Amount.len(&(self.len as u64)) + Amount.len(&(self.growth as u64));
-        Self::START.len() + lengths + self.expiry.encoded_len() + RUNS.len(&self.runs)
+        let source = self.source.as_ref().map_or(0, |source| 1 + Self::SOURCE.len(source));
+        source + Self::START.len() + lengths + self.expiry.encoded_len() + RUNS.len(&self.runs)
     }
 }
 
 impl Decode for Patch {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.take(Self::START.len(), "Patch")?;
+        let has_source = reader.rest().first() == Some(&Self::SOURCE_MARK);
+        reader.take(has_source.into(), "Patch")?;
+        let source = has_source.then(|| Self::SOURCE.get(reader, "Patch.source")).transpose()?;
+        if reader.take(Self::START.len(), "Patch")? != Self::START {
+            return Err(DecodeError::Invalid("Patch"));
+        }
         let len = reader.size(LARGE_VALUE_LIMIT, "Patch.len")?;
         let growth = reader.size(len, "Patch.growth")?;
         let expiry = Expiry::decode(reader)?;
@@ -119,7 +136,7 @@ impl Decode for Patch {
         if runs.iter().any(|(offset, bytes)| offset + bytes.len() > len) {
             return Err(DecodeError::Invalid("Patch.runs"));
         }
-        Ok(Self { len, growth, expiry, runs })
+        Ok(Self { source, len, growth, expiry, runs })
     }
 }
 
@@ -163,7 +180,8 @@ mod tests {
     use crate::message::data::Action;
 
     fn patch() -> Patch {
-        Patch { len: 6, growth: 3, expiry: Expiry::Keep, runs: vec![(1, "xy".into()), (5, "z".into())] }
+        let runs = vec![(1, "xy".into()), (5, "z".into())];
+        Patch { source: None, len: 6, growth: 3, expiry: Expiry::Keep, runs }
     }
 
     #[test]
@@ -182,6 +200,11 @@ mod tests {
             b"\x02\x02\xbf\xff\xff\xff\x06\x03\x01\x02\x02\x04\0\0\0\x01\x01\x02xy\x02\x04\0\0\0\x05\x01\x01z";
         assert_eq!(bytes, &golden[..]);
         assert_eq!(decode_whole(&bytes, "patch"), Ok(patch()));
+
+        let moving = Action::Patch(Box::new(Patch { source: Some("k".into()), ..patch() }));
+        let bytes = encode_whole(&moving);
+        assert_eq!(bytes, [&b"\x08\xfe\x01k"[..], golden].concat());
+        assert_eq!(decode_whole(&bytes, "action"), Ok(moving));
 
         let parts = Parts { len: 9, runs: vec![(7, "x".into())] };
         let bytes = encode_whole(&parts.clone().into_excerpt(3));

@@ -157,6 +157,19 @@ pub enum Base {
     /// The rows that this other key of the same slot had before the transaction. The transaction must delete or replace
     /// that key, and only one edit may take its rows.
     Moved(Bytes),
+    /// Like [`Self::Moved`], for a key of any slot. All keys of the transaction must lie in one partition, and it cannot be
+    /// a large commit. This needs feature level 9.
+    Adopted(Bytes),
+}
+
+impl Base {
+    /// The other key whose rows these are, if any.
+    pub const fn source(&self) -> Option<&Bytes> {
+        match self {
+            Self::Empty | Self::Own => None,
+            Self::Moved(source) | Self::Adopted(source) => Some(source),
+        }
+    }
 }
 
 /// Makes a key a collection, and changes its rows. The key gets a new version and an empty value.
@@ -217,6 +230,8 @@ pub enum Select {
     },
     /// No rows. See [`Selection::DATES`].
     Dates,
+    /// All rows of a hash, without the values of its fields. Yields [`Found::Fields`]. This needs feature level 9.
+    Fields,
 }
 
 /// A [`Select`] for one of the keys of a read. It is ignored unless that key holds a collection.
@@ -267,6 +282,8 @@ pub enum Found {
         /// The number of rows.
         count: u64,
     },
+    /// The rows of a hash as if all its values were empty, or no rows if they do not all fit the answer.
+    Fields(Vec<Row>),
 }
 
 /// The part of a collection that a read returns.
@@ -311,7 +328,7 @@ const HEAD: MarksGroups<Head> = MarksGroups(|head| head.kind == Type::Stream && 
 tagged!(Type { 1 => Hash, 2 => List, 3 => Set, 4 => SortedSet, 5 => Stream });
 tagged!(Index { 1 => Names, 2 => Order });
 tagged!(End { 1 => Front, 2 => Back });
-tagged!(Base { 1 => Empty, 2 => Own, 3 => Moved(key: Blob(KEY_LIMIT)) });
+tagged!(Base { 1 => Empty, 2 => Own, 3 => Moved(key: Blob(KEY_LIMIT)), 4 => Adopted(key: Blob(KEY_LIMIT)) });
 
 tagged!(Select {
     1 => Row { index: Plain, subkey: SUBKEY },
@@ -320,6 +337,7 @@ tagged!(Select {
     4 => Preview,
     5 => Search { from: Plain, skip: Amount, value: SEARCHED },
     6 => Dates,
+    7 => Fields,
 });
 
 tagged!(Found {
@@ -327,6 +345,7 @@ tagged!(Found {
     2 => Rank { index: Plain, subkey: SUBKEY, rank: Amount },
     3 => Rows { index: Plain, first: Amount, rows: PAGE },
     4 => Mismatches { value: SEARCHED, first: Amount, count: Amount },
+    5 => Fields(rows: PAGE),
 });
 
 record!(Head { kind: Plain, metadata: Metadata, names: Amount, order: Amount, bytes: Amount });

@@ -167,6 +167,25 @@ impl Collection<'_> {
         rest.map_or(Ok(()), |rest| Err(self.interrupt([(rest, 0)])))
     }
 
+    /// All rows of a hash, for a command that ignores the values of its fields. Long values are not read.
+    pub(crate) fn fields(&mut self) -> Result<Vec<Row>, Reply> {
+        let is_cheaper = |draft: &&Draft| {
+            draft.stored.element_bytes() > SHORT_ROW_BYTES + FACT_OVERHEAD as u64
+                && draft.pending[Index::Names as usize].changed_rows() == 0
+        };
+        let may_list = self.buffer.limits.allows_field_lists && !self.is_fully_read();
+        match self.draft().filter(is_cheaper).filter(|_| may_list).map(|draft| draft.stored.fields.clone()) {
+            Some(None) => Err(self.interrupt([(Select::Fields, 0)])),
+            Some(Some(rows)) if !rows.is_empty() => {
+                self.buffer.spend(rows.len() as u64, row_bytes(&rows))?;
+                let used = rows.len() * costs::used_row(self.kind, Index::Names);
+                self.buffer.allocate(used + costs::joined_names(self.kind, &rows))?;
+                Ok(rows.to_vec())
+            }
+            _ => self.all(),
+        }
+    }
+
     /// The value of a row that probably exists. Unlike [`Self::get`], it fails instead of guessing.
     pub(crate) fn known(&mut self, index: Index, subkey: &Bytes) -> Result<Option<Bytes>, Reply> {
         let before = self.buffer.misses.count;

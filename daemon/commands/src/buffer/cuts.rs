@@ -1,8 +1,9 @@
 //! The changes that replicas make without the write buffer having read the rows: cuts, and moves between slots.
 //!
-//! Only the bulk lane makes these changes, and a large commit applies them in slices. A *cut* removes a range, as `LTRIM`
-//! does, and reads only its first and last row. A *move* renames a collection between the slots of one partition, and
-//! reads only the head. Between partitions, the optimistic transaction copies the rows instead.
+//! In the bulk lane, a large commit applies these changes in slices. A *cut* removes a range, as `LTRIM` does, and reads only
+//! its first and last row. A *move* renames a collection between the slots of one partition, and reads only the head. Between
+//! partitions, the optimistic transaction copies the rows instead. The ordinary lane makes no cuts, and its moves leave the
+//! rows in place (daemon/store/src/split_tree/displaced.rs).
 //!
 //! A cut replaces a draft's stored rows with those that remain, and renumbers them. The rest of the buffer therefore
 //! needs no notion of cuts, except that a miss must name ranks of the version that the replicas hold.
@@ -92,7 +93,9 @@ impl Draft {
             Select::Search { from, skip, value } => parts(from, skip, 1)
                 .map(|(skip, _)| Select::Search { from, skip, value: value.clone() })
                 .collect(),
-            Select::Row { .. } | Select::Rank { .. } | Select::Preview | Select::Dates => vec![select],
+            Select::Row { .. } | Select::Rank { .. } | Select::Preview | Select::Dates | Select::Fields => {
+                vec![select]
+            }
         }
     }
 }

@@ -26,6 +26,8 @@ struct Run {
 /// The known parts of a long string.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sparse {
+    /// The key that holds the stored string, if a command has renamed it.
+    pub(super) origin: Option<Bytes>,
     stored_len: usize,
     /// The length after the writes. Bytes from `stored_len` on are zero unless a run has them.
     pub(super) len: usize,
@@ -38,7 +40,8 @@ pub struct Sparse {
 
 impl From<Parts> for Sparse {
     fn from(Parts { len, runs }: Parts) -> Self {
-        let mut sparse = Self { stored_len: len, len, runs: BTreeMap::new(), reads: 1, read_bytes: 0 };
+        let mut sparse =
+            Self { origin: None, stored_len: len, len, runs: BTreeMap::new(), reads: 1, read_bytes: 0 };
         for (offset, bytes) in runs {
             sparse.read_bytes += RUN_BYTES + bytes.len();
             sparse.insert(offset, Run { bytes, is_written: false });
@@ -110,8 +113,8 @@ impl Sparse {
         (bytes, unknown)
     }
 
-    /// The net effect of the writes.
-    pub(super) fn patch(&self, expiry: Expiry) -> Patch {
+    /// The net effect of the writes, and of the renames that have ended at `key`.
+    pub(super) fn patch(&self, key: &[u8], expiry: Expiry) -> Patch {
         let mut runs: Vec<(usize, Vec<u8>)> = Vec::new();
         for (offset, Run { bytes, .. }) in self.runs.iter().filter(|(_, run)| run.is_written) {
             match runs.last_mut() {
@@ -124,7 +127,8 @@ impl Sparse {
             }
         }
         let runs = runs.into_iter().map(|(offset, bytes)| (offset, bytes.into())).collect();
-        Patch { len: self.len, growth: self.len - self.stored_len, expiry, runs }
+        let source = self.origin.clone().filter(|origin| origin != key);
+        Patch { source, len: self.len, growth: self.len - self.stored_len, expiry, runs }
     }
 }
 
@@ -165,7 +169,7 @@ mod tests {
                 assert_eq!(sparse.read(range, 255), (expected, missed));
             }
             let mut patched = stored.clone();
-            sparse.patch(Expiry::Keep).apply(&mut patched);
+            sparse.patch(b"key", Expiry::Keep).apply(&mut patched);
             let expected = model.iter().enumerate().map(|(at, byte)| byte.unwrap_or_else(|| stored[at]));
             assert_eq!(patched, expected.collect::<Vec<_>>());
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::layout::names;
@@ -27,6 +28,8 @@ pub struct Stored {
     /// The bytes that were read.
     pub read_bytes: usize,
     indexes: [StoredIndex; 2],
+    /// The result of [`Select::Fields`].
+    pub(super) fields: Option<Arc<Vec<Row>>>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -42,11 +45,16 @@ pub(super) struct StoredIndex {
     mismatches: BTreeMap<Bytes, Vec<Range<u64>>>,
 }
 
+fn bytes_of(rows: &[Row]) -> usize {
+    rows.iter().map(|row| FACT_OVERHEAD + row.subkey.len() + row.value.len()).sum()
+}
+
 impl From<Excerpt> for Stored {
     fn from(Excerpt { head, found, .. }: Excerpt) -> Self {
         let mut indexes =
             Index::ALL.map(|index| StoredIndex { len: head.rows(index), ..StoredIndex::default() });
         let mut read_bytes = 0;
+        let mut fields = None;
         for fact in found {
             match fact {
                 Found::Row(RowState { index, subkey, value }) => {
@@ -63,22 +71,31 @@ impl From<Excerpt> for Stored {
                         .add_mismatches(value, std::iter::once(first..first + count));
                 }
                 Found::Rows { index, first, rows } => {
-                    read_bytes += rows
-                        .iter()
-                        .map(|row| FACT_OVERHEAD + row.subkey.len() + row.value.len())
-                        .sum::<usize>();
+                    read_bytes += bytes_of(&rows);
                     indexes[index as usize].rows.extend((first..).zip(rows));
+                }
+                Found::Fields(rows) => {
+                    read_bytes += bytes_of(&rows);
+                    fields = Some(Arc::new(rows));
                 }
             }
         }
         indexes.iter_mut().for_each(|index| sort(&mut index.rows));
-        Self { kind: head.kind, metadata: head.metadata, total_bytes: head.bytes, read_bytes, indexes }
+        Self {
+            kind: head.kind,
+            metadata: head.metadata,
+            total_bytes: head.bytes,
+            read_bytes,
+            indexes,
+            fields,
+        }
     }
 }
 
 impl Stored {
     pub(super) fn empty(kind: Type) -> Self {
-        Self { kind, metadata: Bytes::new(), total_bytes: 0, read_bytes: 0, indexes: Default::default() }
+        let indexes = Default::default();
+        Self { kind, metadata: Bytes::new(), total_bytes: 0, read_bytes: 0, indexes, fields: None }
     }
 
     pub(super) const fn index(&self, index: Index) -> &StoredIndex {
@@ -88,6 +105,7 @@ impl Stored {
     /// Adds another read of the same version.
     pub fn merge(&mut self, other: Self) {
         self.read_bytes += other.read_bytes;
+        self.fields = self.fields.take().or(other.fields);
         for (own, other) in self.indexes.iter_mut().zip(other.indexes) {
             own.values.extend(other.values);
             own.ranks.extend(other.ranks);
@@ -154,6 +172,7 @@ impl Stored {
                 let Range { start, end } = stored.range(&ranks).is_none().then(|| stored.unknown(&ranks))?;
                 Some(Select::Range { index, from: End::Front, skip: start, count: end - start })
             }
+            Select::Fields => self.fields.is_none().then_some(Select::Fields),
             Select::Preview | Select::Search { .. } | Select::Dates => None,
         }
     }
@@ -182,7 +201,7 @@ impl Stored {
             u128::from(self.total_bytes) * u128::from(remaining.len) / u128::from(order.len.max(1));
         let metadata = self.metadata.clone();
         let indexes = [names, remaining];
-        Self { metadata, total_bytes: total_bytes as u64, indexes, ..*self }
+        Self { metadata, total_bytes: total_bytes as u64, indexes, fields: None, ..*self }
     }
 
     /// Changes one index. `apply` returns the added bytes and the removed rows, which are taken to be of average size.
@@ -192,6 +211,8 @@ impl Stored {
         self.total_bytes =
             self.total_bytes.saturating_sub(self.total_bytes / rows.max(1) * removed) + bytes as u64;
         self.read_bytes += bytes;
+        // No replica can list the fields of the changed version yet, so commands must read whole rows.
+        self.fields = Some(Arc::default());
     }
 
     /// The element of a list that has `skip` others between itself and an end, if it was read.

@@ -14,7 +14,7 @@ use haystack_wire::message::rows::End;
 
 use super::needs::PART_BYTES_MAX;
 use super::sparse::RUN_BYTES;
-use super::{Cell, Entry, Meter, Write, WriteBuffer, costs};
+use super::{Cell, ChangedBlocks, Entry, Meter, Write, WriteBuffer, costs};
 use crate::protocol::{Reply, WRONG_TYPE};
 
 impl Entry {
@@ -25,6 +25,21 @@ impl Entry {
 }
 
 impl Cell {
+    /// The key under which the replicas hold the string that is now under `key`.
+    pub(super) fn string_origin<'a>(&'a self, key: &'a Bytes) -> &'a Bytes {
+        self.entry.as_ref().and_then(|entry| entry.sparse.as_ref()?.origin.as_ref()).unwrap_or(key)
+    }
+
+    /// What differs from the stored string once `len` bytes are written at `offset`, if a patch is the best way to commit it.
+    pub(super) fn blocks_after(&self, offset: usize, len: usize) -> Option<ChangedBlocks> {
+        let before = if self.is_written {
+            **self.changed_blocks.as_ref()?
+        } else {
+            ChangedBlocks::of(self.entry.as_ref()?.value.len())?
+        };
+        before.with(offset..offset.checked_add(len)?)
+    }
+
     /// Applies [`Write::Patch`], and returns the number of bytes that it had to copy or add.
     pub(super) fn patch(&mut self, offset: usize, bytes: Bytes, meter: &mut Meter) -> usize {
         // Commands check the length beforehand, but an interpreter is not trusted.
@@ -98,7 +113,7 @@ impl WriteBuffer {
         match (range.len() <= PART_BYTES_MAX).then(|| sparse.read(range, guess)) {
             Some((bytes, None)) => self.spend(0, bytes.len() as u64).map(|()| bytes.into()),
             Some((bytes, Some(unknown))) if sparse.is_worth_reading(unknown.len()) => {
-                let need = self.misses.of(key);
+                let need = self.misses.of(sparse.origin.as_ref().unwrap_or(key));
                 need.read_value(true);
                 need.select_bytes(End::Front, unknown);
                 self.meter.hold(costs::SELECTION);
@@ -110,7 +125,8 @@ impl WriteBuffer {
 
     /// Interrupts the command until the whole string is read.
     fn miss_value(&mut self, key: &Bytes) -> Reply {
-        self.misses.of(key).read_value(false);
+        let origin = self.cells.get(key).map_or(key, |cell| cell.string_origin(key));
+        self.misses.of(origin).read_value(false);
         self.interrupt()
     }
 

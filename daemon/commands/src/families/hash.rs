@@ -141,7 +141,7 @@ fn hincrbyfloat(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Re
 }
 
 fn hkeys(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
-    Ok(Reply::strings(in_insertion_order(&open(request, buffer)?.all()?).map(|field| field.name)))
+    Ok(Reply::strings(in_insertion_order(&open(request, buffer)?.fields()?).map(|field| field.name)))
 }
 
 fn hmget(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {

@@ -10,7 +10,7 @@ use crate::buffer::{Entry, WriteBuffer};
 use crate::context::integer;
 use crate::event_classes::{GENERIC, NEW};
 use crate::family::Access::{Read, ReadWrite, Write};
-use crate::family::Prefetch::{Source, Value};
+use crate::family::Prefetch::{Source, SourceLength};
 use crate::family::{Arguments, Definition, Keys, LENGTH, Request, Use, command, native};
 use crate::native::{Change, Native, Output};
 use crate::protocol::{Limit, OK, Reply, SYNTAX, echoed, lowercase, unknown_subcommand, wrong_arity};
@@ -25,11 +25,13 @@ pub(super) static COMMANDS: &[Definition] = &[
         .with_keys(Keys::ALL)
         .with_use(Use::Never),
     command("memory", -2, Read, LENGTH, memory).with_keys(Keys::AFTER_SUBCOMMAND).with_use(Use::Never),
-    command("move", 3, ReadWrite, Value, move_key),
+    command("move", 3, ReadWrite, SourceLength, move_key),
     command("object", -2, Read, LENGTH, object).with_keys(Keys::AFTER_SUBCOMMAND).with_use(Use::Never),
-    command("rename", 3, ReadWrite, Source, |request, buffer| rename(request, buffer, true).map(|_| OK))
-        .with_keys(Keys::Between(1, 2)),
-    command("renamenx", 3, ReadWrite, Source, |request, buffer| rename(request, buffer, false))
+    command("rename", 3, ReadWrite, SourceLength, |request, buffer| {
+        rename(request, buffer, true).map(|_| OK)
+    })
+    .with_keys(Keys::Between(1, 2)),
+    command("renamenx", 3, ReadWrite, SourceLength, |request, buffer| rename(request, buffer, false))
         .with_keys(Keys::Between(1, 2)),
     native("touch", -2, Read, |args| Ok(count(args, &Change::None)))
         .with_keys(Keys::ALL)

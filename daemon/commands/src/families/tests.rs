@@ -5,6 +5,7 @@ mod geo;
 mod groups;
 mod memory;
 mod model;
+mod renames;
 mod server;
 
 use std::assert_matches;

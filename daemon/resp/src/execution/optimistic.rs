@@ -47,6 +47,7 @@ use haystack_commands::script::Allowance;
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
+use haystack_wire::level::Feature;
 use haystack_wire::message::client::Decline;
 use haystack_wire::message::data::Transaction;
 use haystack_wire::message::fetch::Pinning;
@@ -427,6 +428,11 @@ impl Txn {
         if self.policy().reserves_memory {
             self.prepare_bulk();
         }
+        let level = *cx.backend.level.read();
+        self.inputs.limits.allows_field_lists = level.has(Feature::FieldLists);
+        // Undeclared keys and mailboxes may lie elsewhere too. The commit then fails at once, and the commands copy instead.
+        self.inputs.limits.allows_moves |=
+            level.has(Feature::Adoption) && !self.inputs.spans_partitions(cx.backend);
         match self.inputs.needs.len() {
             0 if self.follow_earlier_units(cx) => self.begin_evaluation(cx, Vec::new(), true),
             0 => Ok(self.abandon()),

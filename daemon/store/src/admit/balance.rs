@@ -158,7 +158,7 @@ impl Admitter<'_> {
 
     /// The rows that an edit takes from another key. Replacing that key does not free them.
     pub(super) fn moved_by(&self, edit: &Edit) -> Amount {
-        let Base::Moved(source) = &edit.base else { return Amount::default() };
+        let Some(source) = edit.base.source() else { return Amount::default() };
         self.keys.collections().get(source).as_ref().map(Amount::of_rows).unwrap_or_default()
     }
 }

@@ -234,6 +234,9 @@ impl Admitter<'_> {
         let mut rows = 0;
         if transaction.ops().any(|op| op.action.is_partial()) {
             self.check_edits(transaction)?;
+            if !remote.is_empty() && transaction.adopts() {
+                return Err(Refusal::Malformed);
+            }
             pending.note_unacked(transaction);
             let local = transaction.ops().filter(|op| !remotes.contains_key(&op.key));
             rows = local.map(|op| op.action.edited_rows() as u32).sum();
@@ -386,7 +389,8 @@ impl Admitter<'_> {
             Action::Edit(edit) if is_net => return self.net_growth(key, edit),
             Action::Edit(edit) => return Amount::of_edit(key, edit).unpacked(),
             Action::Patch(patch) => {
-                return self.growth(Amount::of_bytes(patch.growth as u64), Amount::default());
+                let record = patch.source.as_ref().map_or(0, |_| record_bytes(key, &[]));
+                return self.growth(Amount::of_bytes(record + patch.growth as u64), Amount::default());
             }
             _ => {}
         }
@@ -447,7 +451,14 @@ impl Admitter<'_> {
                         overhead += Amount::of_unacked_headers(key, edit);
                     }
                 }
-                (None, Change::Patch(patch)) => added += Amount::of_bytes(patch.growth as u64),
+                (None, Change::Patch(patch)) => {
+                    added += Amount::of_bytes(patch.growth as u64);
+                    if let Some(source) = &patch.source {
+                        let moved = self.keys.rows.records().get(source).map_or(&[][..], |it| it.value);
+                        added += Amount::of_bytes(record_bytes(key, moved));
+                        removed += self.held_by(key);
+                    }
+                }
                 (None, Change::Expire(_) | Change::Touch(_)) => {}
             }
         }

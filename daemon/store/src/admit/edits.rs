@@ -19,27 +19,26 @@ fn edits(ops: &[Op]) -> impl Iterator<Item = (&Bytes, &Edit)> + Clone {
 /// Whether each edit is the only write to its key, and each move has a source of its own that the operations replace.
 fn is_well_formed(ops: &[Op]) -> bool {
     if let [op] = ops {
-        return !matches!(&op.action, Action::Edit(edit) if matches!(edit.base, Base::Moved(_)));
+        return op.action.source().is_none();
     }
     let mut writes = BTreeMap::<&Bytes, u32>::new();
     let mut replaced = BTreeSet::new();
     for Op { key, action } in ops.iter().filter(|op| !op.action.is_read()) {
         *writes.entry(key).or_default() += 1;
         if matches!(action, Action::Put { .. } | Action::Delete)
-            || matches!(action, Action::Edit(edit) if edit.base != Base::Own)
+            || matches!(action, Action::Edit(edit) if edit.base == Base::Empty)
+            || action.source().is_some()
         {
             replaced.insert(key);
         }
     }
-    edits(ops).all(|(key, edit)| {
-        writes[key] == 1
-            && match &edit.base {
-                Base::Moved(source) => {
-                    source != key && slot_of(source) == slot_of(key) && replaced.remove(source)
-                }
-                Base::Empty | Base::Own => true,
-            }
-    })
+    let is_valid = |(key, edit): (&Bytes, &Edit)| {
+        writes[key] == 1 && !matches!(&edit.base, Base::Moved(source) if slot_of(source) != slot_of(key))
+    };
+    edits(ops).all(is_valid)
+        && ops
+            .iter()
+            .all(|op| op.action.source().is_none_or(|source| *source != op.key && replaced.remove(source)))
 }
 
 fn patches(ops: &[Op]) -> impl Iterator<Item = (&Bytes, &Patch)> {
@@ -53,11 +52,9 @@ fn are_patches_alone(ops: &[Op]) -> bool {
     patched.is_empty() || ops.iter().filter(|op| patched.contains(&op.key)).count() == patched.len()
 }
 
-/// The keys whose rows the transaction moves to other keys. Replacing such a key frees nothing.
+/// The keys whose contents the transaction moves to other keys. Replacing such a key frees nothing.
 pub(super) fn move_sources(transaction: &Transaction) -> BTreeSet<&Bytes> {
-    let all = edits(&transaction.then).chain(edits(&transaction.otherwise));
-    all.filter_map(|(_, edit)| if let Base::Moved(source) = &edit.base { Some(source) } else { None })
-        .collect()
+    transaction.ops().filter_map(|op| op.action.source()).collect()
 }
 
 impl Admitter<'_> {
@@ -84,7 +81,8 @@ impl Admitter<'_> {
         let mut patched = 0;
         for (earlier, (key, patch)) in patches(ops).enumerate() {
             padded += patch.growth;
-            patched += self.keys.rows.records().get(key).map_or(patch.len, |stored| stored.value.len());
+            let stored = self.keys.rows.records().get(patch.source.as_ref().unwrap_or(key));
+            patched += stored.map_or(patch.len, |stored| stored.value.len());
             if patch.growth > 0 {
                 check_len(patch.len, self.limits().value)?;
             }

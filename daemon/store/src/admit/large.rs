@@ -44,7 +44,7 @@ fn is_well_formed(Part { number, pieces }: &Part) -> bool {
     let Some(slot) = pieces.first().map(|piece| slot_of(&piece.key)) else { return false };
     pieces.iter().all(|Piece { key, step, is_last, .. }| {
         let is_valid = match step {
-            Step::Change(Change::Edit(edit)) => !matches!(edit.base, Base::Moved(_)),
+            Step::Change(Change::Edit(edit)) => edit.base.source().is_none(),
             Step::Change(Change::Patch(_)) => false,
             Step::Keep | Step::Change(_) => *is_last,
             Step::Fragment { len, bytes, target } => {

@@ -56,6 +56,7 @@ impl Editor {
         Collection {
             id: CollectionId { slot: slot_of(key), number },
             head: Head { kind, metadata: Bytes::new(), names: 0, order: 0, bytes: 0 },
+            is_displaced: false,
             hidden: None,
         }
     }
@@ -74,22 +75,29 @@ impl Editor {
         mutate!(rows.limits, StaleSubtreeCount if old.is_some() && value.is_none() => miscount(rows, key));
     }
 
-    /// Gives each key whose edit has a [`Base::Moved`] the head of its source, before any of the changes is applied. The
-    /// key gets no head if the move is invalid.
+    /// Gives a key without a head the collection that another key has lost.
+    pub(crate) fn attach(rows: &mut Rows, key: &[u8], mut collection: Collection) {
+        let slot = slot_of(key);
+        collection.is_displaced = slot != collection.id.slot;
+        rows.trees.tree_mut(Some(Table::Rows)).assign(collection.id, slot);
+        rows.set_row(Table::Heads, key, Some(&collection.encode()));
+    }
+
+    /// Gives each key whose edit has a [source](Base::source) the head of that source, if it is among the `replaced` keys.
+    /// Otherwise the key gets no head.
     pub(crate) fn move_collections<'c>(
         &mut self,
         rows: &mut Rows,
-        changes: impl Iterator<Item = (&'c Bytes, &'c Change)> + Clone,
+        changes: impl Iterator<Item = (&'c Bytes, &'c Change)>,
+        replaced: &BTreeSet<&Bytes>,
     ) {
-        // A source that is not replaced would lose its rows and keep its version.
-        let replaced: BTreeSet<&Bytes> =
-            changes.clone().filter(|(_, change)| change.replaces_rows()).map(|(key, _)| key).collect();
         // All heads are detached first, since a target may be the source of another move.
         let mut moves = Vec::new();
-        for (key, source) in changes.filter_map(|(key, change)| Some((key, change.moved_from()?))) {
-            let moved = Collections(rows)
-                .get(source)
-                .filter(|moved| moved.id.slot == slot_of(key) && replaced.contains(source));
+        for (key, change) in changes {
+            let Change::Edit(edit) = change else { continue };
+            let Some(source) = edit.base.source() else { continue };
+            let is_reachable = matches!(edit.base, Base::Adopted(_)) || slot_of(source) == slot_of(key);
+            let moved = Collections(rows).get(source).filter(|_| is_reachable && replaced.contains(source));
             if moved.is_some() {
                 rows.set_row(Table::Heads, source, None);
             }
@@ -97,7 +105,7 @@ impl Editor {
         }
         for (key, moved) in moves {
             self.retire(rows, key);
-            rows.set_row(Table::Heads, key, moved.map(|moved| moved.encode()).as_deref());
+            moved.into_iter().for_each(|moved| Self::attach(rows, key, moved));
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::LogIndex;
+use haystack_wire::layout::hash;
 use haystack_wire::message::data::{Observed, Wanted};
 use haystack_wire::message::fetch::{Pinning, Selector};
 use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Selection, Type};
@@ -114,6 +115,10 @@ impl Reading<'_> {
             }
             Select::Search { from, skip, ref value } => self.search(from, skip, value, budget),
             Select::Dates => {}
+            Select::Fields => {
+                let rows = self.fields(budget).unwrap_or_default();
+                self.found.push(Found::Fields(rows));
+            }
             Select::Preview => {
                 let head = &self.collection.head;
                 let rows = self.collection.rows();
@@ -128,6 +133,29 @@ impl Reading<'_> {
                 }
             }
         }
+    }
+
+    /// All rows of a hash without their values, if they fit. The client reads the whole rows otherwise, so none is required.
+    fn fields(&mut self, budget: &mut FetchBudget) -> Option<Vec<Row>> {
+        let count = self.collection.head.names as usize;
+        let mut own = FetchBudget::new(budget.limit.saturating_sub(budget.spent));
+        let prefix = self.collection.id.first_key().len();
+        let start = self.start(Index::Names);
+        let mut packed = BytesMut::new();
+        let mut copy = |bytes: &[u8]| {
+            packed.extend_from_slice(bytes);
+            packed.split().freeze()
+        };
+        let field = |row: Record<'_>| {
+            let parts = [row.key.get(prefix..)?, hash::without_value(row.value)];
+            let [subkey, value] =
+                own.charge(parts[0].len() + parts[1].len()).then(|| parts.map(&mut copy))?;
+            Some(Row { subkey, value })
+        };
+        let rows = self.rows.iter_at(start).take(count).map(field).collect();
+        // Rows that were visited in vain count too, so that the work of one answer stays bounded.
+        budget.spent += own.spent;
+        rows
     }
 
     /// Compares blocks of rows until one has the value or the budget is spent.

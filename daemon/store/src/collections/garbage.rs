@@ -41,6 +41,10 @@ impl Editor {
     pub(crate) fn retire(&mut self, rows: &mut Rows, key: &[u8]) {
         let Some(collection) = Collections(rows).get(key) else { return };
         rows.set_row(Table::Heads, key, None);
+        if collection.is_displaced {
+            // Garbage has no key, so the rows follow the slot of their ID again, as their row of `Table::Garbage` does.
+            rows.trees.tree_mut(Some(Table::Rows)).assign(collection.id, collection.id.slot);
+        }
         let cost = cost(collection.rows(), collection.head.bytes);
         if cost <= AT_ONCE_MAX && self.freed_at_once + cost <= AT_ONCE_PER_ENTRY_MAX {
             self.freed_at_once += cost;

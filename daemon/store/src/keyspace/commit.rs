@@ -139,7 +139,7 @@ impl Keyspace {
         }
         if changes.iter().any(|it| it.change.moved_from().is_some()) {
             changes.iter_mut().for_each(|it| it.found = self.free_if_passed(it.key, it.found));
-            self.editor.move_collections(&mut self.rows, changes.iter().map(|it| (it.key, &it.change)));
+            self.move_contents(changes.iter().map(|it| (it.key, &it.change)));
         }
         if let (Some((key, feed, payload)), Verdict::Then(_)) = (transaction.post(), &decision.verdict) {
             self.post(feed, key, payload);

@@ -137,8 +137,7 @@ impl Keyspace {
         }
         // Rows are moved before any other change, which could delete their source.
         if changes.iter().any(|(_, _, change)| change.moved_from().is_some()) {
-            self.editor
-                .move_collections(&mut self.rows, changes.iter().map(|(key, _, change)| (*key, *change)));
+            self.move_contents(changes.iter().map(|(key, _, change)| (*key, *change)));
         }
         for batch in changes.chunks(PREFETCHED_CHANGES) {
             let expiries = batch.iter().map(|(key, deadline, change)| {

@@ -11,6 +11,7 @@ use haystack_wire::message::rows::{Base, Edit, Index, Row, RowState, Type};
 use haystack_wire::slot::slot_of;
 
 use super::Keyspace;
+use crate::collections::Editor;
 use crate::large::{Staged, keep_joined, take_joined};
 use crate::layout::{Collection, CollectionId};
 use crate::tables::Table;
@@ -315,10 +316,10 @@ impl Slice<'_> {
         if to.head.kind != from.head.kind || key == source {
             return true;
         }
-        if to.id.slot == from.id.slot {
+        if slot_of(key) == slot_of(source) {
             self.keys.rows.set_row(Table::Heads, source, None);
             self.keys.editor.retire(&mut self.keys.rows, key);
-            self.keys.rows.set_row(Table::Heads, key, Some(&from.encode()));
+            Editor::attach(&mut self.keys.rows, key, from);
             return true;
         }
         let (found, is_done) = self.next_rows(from.id);

@@ -36,12 +36,30 @@ fn writable(value: Bytes, len: usize) -> Vec<u8> {
 }
 
 impl Rows {
+    /// The value of a user's record and the sum of its blocks, if the patch fits it.
+    pub(crate) fn patchable(&self, key: &[u8], patch: &Patch) -> Option<(Bytes, BlockSum)> {
+        let old = self.records().get(key).filter(|old| patch.fits(old.value.len()))?;
+        Some((old.share(), old.block_sum().unwrap_or_else(|| BlockSum::of(old.value))))
+    }
+
+    /// Sets a user's record to a value with this sum. A long value is neither copied nor hashed.
+    pub(crate) fn set_patched(&mut self, key: &[u8], value: &Bytes, sum: BlockSum) {
+        if value.len() < PATCHED_MIN {
+            self.set(None, key, Some(value));
+        } else {
+            self.replace(None, key, Some(Contents::Shared(&Large::patched(key, value, sum))));
+        }
+    }
+
     /// Applies a patch to a user's record, and returns the new value. `None` if it has no effect.
     pub(crate) fn patch(&mut self, key: &[u8], patch: &Patch) -> Option<Bytes> {
-        let old = self.records().get(key).filter(|old| patch.fits(old.value.len()))?;
-        let value = old.share();
-        let old_version = old.version;
-        let mut sum = old.block_sum().unwrap_or_else(|| BlockSum::of(&value));
+        let (value, mut sum) = self.patchable(key, patch)?;
+        let old_version = self.records().get(key)?.version;
+        // No byte changes, so the buffer may stay shared, as it is with the source of a move.
+        if patch.runs.is_empty() && patch.len <= value.len() {
+            self.set_patched(key, &value, sum);
+            return Some(value);
+        }
         // This drops the record's reference to the buffer, after the frozen states have taken theirs. They and all readers
         // thus keep the old bytes, because a shared buffer is copied.
         self.replace(None, key, Some(Contents::Copy(&[])));
@@ -56,13 +74,9 @@ impl Rows {
         patch.apply(&mut value);
         blocks.iter().for_each(|block| sum.add(&value, *block));
         let value = Bytes::from(value);
-        if len < PATCHED_MIN {
-            self.set(None, key, Some(&value));
-        } else {
-            let large = Large::patched(key, &value, sum);
-            self.replace(None, key, Some(Contents::Shared(&large)));
-            mutate!(self.limits, PatchKeepsVersion => mutations::set_version(self, key, &large, old_version));
-        }
+        self.set_patched(key, &value, sum);
+        mutate!(self.limits, PatchKeepsVersion if len >= PATCHED_MIN =>
+            mutations::set_version(self, key, &Large::patched(key, &value, sum), old_version));
         Some(value)
     }
 }

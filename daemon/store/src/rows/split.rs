@@ -9,7 +9,7 @@ use super::{Rows, mutations};
 use crate::caches::{Caches, Weight};
 use crate::digest::Digest;
 use crate::overlays::Overlays;
-use crate::split_tree::{SlotRule, SplitTree};
+use crate::split_tree::SplitTree;
 use crate::stats::StoreStats;
 use crate::tables::Table;
 
@@ -26,7 +26,6 @@ impl Rows {
         // A row does not name its key, so with caches each head stands for its rows.
         for table in [None, Some(Table::Heads)].into_iter().chain((!has_caches).then_some(Some(Table::Rows)))
         {
-            let rule = table.map_or(SlotRule::UserKeyAt(0), Table::slot_rule);
             let views = self.trees.get(table).views();
             let sample: Vec<_> = views.flat_map(|view| view.sample(STRATA_MAX, rng)).collect();
             let step =
@@ -40,8 +39,9 @@ impl Rows {
                     }
                     _ => Weight::of_record(&record.key, Some(record.value.len())),
                 };
-                slots
-                    .push((rule.slot(&record.key), self.memory_of(weight.times(step as i64 * count as i64))));
+                // The garbage of a displaced collection may lie in a slot of another partition.
+                let slot = self.trees.get(table).tree.slot(&record.key).clamp(self.first, self.last);
+                slots.push((slot, self.memory_of(weight.times(step as i64 * count as i64))));
             }
         }
         slots

@@ -94,6 +94,9 @@ pub(crate) struct Rare {
     pub(crate) keys_flushed: u64,
     /// Blind writes that changed their key.
     pub(crate) blind_writes: u64,
+    /// Collections that a rename has moved to another slot, and strings that it has moved to another key.
+    pub(crate) adopted_collections: u64,
+    pub(crate) adopted_strings: u64,
     /// Entries that locked keys.
     pub(crate) prepares: u64,
     /// Entries refused because a key was locked.

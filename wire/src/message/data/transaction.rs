@@ -221,6 +221,15 @@ impl Action {
         matches!(self, Self::Edit(_) | Self::Patch(_))
     }
 
+    /// The other key whose rows or string the action takes, if any.
+    pub fn source(&self) -> Option<&Bytes> {
+        match self {
+            Self::Edit(edit) => edit.base.source(),
+            Self::Patch(patch) => patch.source.as_ref(),
+            _ => None,
+        }
+    }
+
     /// The number of a collection's rows that the action sets or removes, or the number of a patch's runs.
     pub fn edited_rows(&self) -> usize {
         match self {
@@ -261,22 +270,26 @@ impl Change {
         }
     }
 
-    /// Whether the key loses the rows that it had.
+    /// Whether the key loses the rows or the string that it had.
     pub fn replaces_rows(&self) -> bool {
         match self {
             Self::Put { .. } | Self::Delete => true,
             Self::Edit(edit) => edit.base != Base::Own,
-            Self::Patch(_) | Self::Expire(_) | Self::Touch(_) => false,
+            Self::Patch(patch) => patch.source.is_some(),
+            Self::Expire(_) | Self::Touch(_) => false,
         }
     }
 
-    /// The key whose rows the change takes, if any.
+    /// See [`Action::source`].
     pub fn moved_from(&self) -> Option<&Bytes> {
-        let Self::Edit(edit) = self else { return None };
-        if let Base::Moved(source) = &edit.base { Some(source) } else { None }
+        match self {
+            Self::Edit(edit) => edit.base.source(),
+            Self::Patch(patch) => patch.source.as_ref(),
+            _ => None,
+        }
     }
 
-    /// The item after this change.
+    /// The item after this change. For a patch with a source, `item` is that of the source.
     pub fn applied_to(&self, item: Option<Item>) -> Option<Item> {
         let before = item.as_ref().and_then(|item| item.ttl_ms);
         let written = |value, expiry: Expiry| Item {
@@ -379,6 +392,14 @@ impl Transaction {
     /// A key with the highest slot, and that slot. The partition that owns it decides the transaction.
     pub fn primary(&self) -> Option<(&Bytes, Slot)> {
         self.keys().map(|(key, _)| (key, slot_of(key))).max_by_key(|(_, slot)| *slot)
+    }
+
+    /// Whether a key takes what another holds in a way that needs [one partition](Base::Adopted).
+    pub fn adopts(&self) -> bool {
+        self.ops().any(|op| match &op.action {
+            Action::Edit(edit) => matches!(edit.base, Base::Adopted(_)),
+            action => action.source().is_some(),
+        })
     }
 
     /// Whether neither branch writes.

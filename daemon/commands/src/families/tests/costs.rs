@@ -1,4 +1,4 @@
-//! What each command reads and writes, at one size of its keys and at a hundred times that size.
+//! What each command reads, computes and writes, at one size of its keys and at a hundred times that size.
 
 use super::*;
 use crate::families::FAMILIES;
@@ -13,7 +13,7 @@ const SIZE: usize = 130;
 /// of the group `g` own the entries in turn, except for two of `c`. The group `tiny` has two pending entries.
 const FLAT: &str = "\
     del h l s z x v; unlink h v; exists h v; touch h v; type h; type v; memory usage h; object encoding z; object refcount x;
-    rename h {h}new; renamenx x {x}new; renamenx h l; copy few z replace;
+    rename h new; renamenx x new; renamenx h l; move z 1; rename v new; move v 1; copy few z replace;
     expire h 9; expire h 9 nx; expireat l 9; pexpire s 9; pexpireat z 9; persist x; ttl v; pttl v; expiretime v; pexpiretime v;
     set v 1; set v 1 xx; setex v 9 1; psetex v 9 1; setnx v 1; mset v 1 h 1; msetnx v 1; mget n h;
     msetex 2 v 1 h 1 xx ex 9; hgetdel h fields 2 1 #; zscan z 99999 noscores;
@@ -58,9 +58,8 @@ const LINEAR: &str = "\
     hgetall h; hkeys h; hvals h; lrem l 0 #; smembers s; sunion s few; zunion 2 z zfew; xpending x g idle 5000 - + 3 a;
     geosearch geo fromlonlat 0 0 byradius inf m count 3";
 
-/// The commands that are linear only here. docs/reference/redis.md#costs lists them.
-const LINEAR_HERE: &str = "\
-    rename h new; move h 1; rename v new";
+/// The commands that are linear only here, if their keys lie in different partitions (docs/reference/redis.md#costs).
+const LINEAR_HERE: &str = "rename h new; move h 1; rename v new";
 
 const KEYLESS: &str = "pfselftest; publish; spublish";
 
@@ -91,15 +90,17 @@ fn sized(len: usize) -> Server {
     server
 }
 
-/// The passes, rows and bytes of a command in the lane that runs it. No replica could move rows to another partition.
-fn cost(server: &mut Server, len: usize, template: &str) -> [usize; 4] {
+/// The passes, rows, bytes and work per pass of a command in the lane that runs it. Keys can move only within a partition.
+fn cost(server: &mut Server, len: usize, template: &str, allows_moves: bool) -> [usize; 5] {
     let command = [template.replace('#', &(len / 2).to_string()).replace("$$", &(len - 1).to_string())];
-    for limits in [Limits::SMALL, Limits { allows_moves: false, ..BULK }] {
-        server.limits = limits;
+    for limits in [Limits::SMALL, BULK] {
+        server.limits = Limits { allows_moves, ..limits };
         match server.run(&command) {
             (replies, _) if matches!(replies[0], Reply::Refused(_)) => {}
             (replies, _) if matches!(replies[0], Reply::Error(_)) => panic!("{template}: {replies:?}"),
-            (_, cost) => return [cost.passes, cost.read, cost.written, cost.bytes / 100],
+            (_, cost) => {
+                return [cost.passes, cost.read, cost.written, cost.bytes / 100, cost.work / cost.passes];
+            }
         }
     }
     panic!("{template} is refused");
@@ -122,11 +123,12 @@ fn every_command_on_data_has_a_documented_cost() {
 fn no_command_grows_faster_with_its_keys_than_documented() {
     let mut servers = [SIZE, 100 * SIZE].map(|len| (sized(len), len));
     let mut wrong = Vec::new();
-    for (table, growth) in [(FLAT, 1), (LINEAR, 100), (LINEAR_HERE, 100)] {
+    for (table, growth, allows_moves) in [(FLAT, 1, true), (LINEAR, 100, true), (LINEAR_HERE, 100, false)] {
         for template in listed(table) {
-            let [small, large] = servers.each_mut().map(|(server, len)| cost(server, *len, template));
+            let [small, large] =
+                servers.each_mut().map(|(server, len)| cost(server, *len, template, allows_moves));
             // The margin allows for logarithms and for longer numbers.
-            let is_within = |growth: usize| (0..4).all(|at| large[at] <= growth * (2 * small[at] + 2));
+            let is_within = |growth: usize| (0..5).all(|at| large[at] <= growth * (2 * small[at] + 2));
             if !is_within(growth) || growth > 1 && is_within(1) {
                 wrong.push(format!("{template}: {small:?} and {large:?}"));
             }
@@ -142,4 +144,18 @@ fn a_consumer_that_owns_much_of_its_group_has_its_entries_read_as_a_range() {
         let cost = server.run(&[command.to_owned()]).1;
         assert!(cost.read > 1000 && cost.selections < 200, "{command}: {cost:?}");
     }
+}
+
+#[test]
+fn hkeys_reads_no_long_values_unless_the_buffer_has_changed_the_hash() {
+    let mut server = Server::default();
+    server.limits.allows_field_lists = true;
+    let long_name = "n".repeat(100);
+    server.run(&numbered(&format!("hset h {long_name}# {}", "v".repeat(1000)), 0..20));
+    let names = |count| Reply::strings((0..count).map(|at| Bytes::from(format!("{long_name}{at}"))));
+    let (replies, cost) = server.run(&["hkeys h".to_owned()]);
+    assert_eq!(replies, [names(20)]);
+    assert!(cost.bytes < 20 * 200, "{cost:?}");
+    let commands = ["hkeys h".to_owned(), format!("hset h {long_name}20 v"), "hkeys h".to_owned()];
+    assert_eq!(server.run(&commands).0, [names(20), Reply::Integer(1), names(21)]);
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::database::Database;
 use haystack_wire::layout::companion;
+use haystack_wire::layout::hash::without_value;
 use haystack_wire::message::data::Action;
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::patch::Parts;
@@ -72,6 +73,13 @@ impl Rows {
                         },
                     }
                 }
+                Select::Fields => {
+                    let field = |row: &Row| Row {
+                        value: row.value.slice_ref(without_value(&row.value)),
+                        ..row.clone()
+                    };
+                    Found::Fields(self.indexes[Index::Names as usize].iter().map(field).collect())
+                }
                 Select::Preview | Select::Dates => continue,
             });
         }
@@ -97,7 +105,8 @@ fn fetch_string(value: &Bytes, need: &Need, cost: &mut Cost) -> Entry {
     let run = |select: &Select| {
         let Select::Range { from: End::Front, skip, count, .. } = *select else { return None };
         cost.bytes += count as usize;
-        Some((skip as usize, value.slice(skip as usize..(skip + count) as usize)))
+        let [start, end] = [skip, skip + count].map(|offset| value.len().min(offset as usize));
+        Some((start, value.slice(start..end)))
     };
     let parts = Parts { len: value.len(), runs: need.selects.keys().filter_map(run).collect() };
     Entry { sparse: Some(Arc::new(parts.into())), ..Entry::default() }
@@ -115,6 +124,8 @@ pub(super) struct Cost {
     pub(super) selections: usize,
     /// The bytes that were read and written. A row that the leader has only compared counts as one.
     pub(super) bytes: usize,
+    /// The work of the write buffers, in all passes.
+    pub(super) work: usize,
 }
 
 #[derive(Clone, Default)]
@@ -198,6 +209,7 @@ impl Server {
                 })
             };
             let replies: Vec<Reply> = ops.iter().zip(self.seed..).map(execute).collect();
+            cost.work += buffer.work() as usize;
             if buffer.meter.is_short() {
                 return (vec![Limit::DataSize.error("short")], cost);
             }
@@ -279,8 +291,15 @@ impl Server {
         let mut before: BTreeMap<_, _> =
             ops.iter().filter_map(|op| self.keys.remove_entry(&op.key)).collect();
         let mut cuts = buffer.cuts();
+        let strings: BTreeMap<_, _> =
+            ops.iter().filter_map(|op| self.strings.remove_entry(&op.key)).collect();
         for op in ops {
             self.strings.remove(&op.key);
+            if let Action::Patch(patch) = &op.action {
+                let mut value = strings[patch.source.as_ref().unwrap_or(&op.key)].to_vec();
+                patch.apply(&mut value);
+                self.strings.insert(op.key.clone(), value.into());
+            }
             if let Action::Put { value, .. } = &op.action {
                 self.strings.insert(op.key.clone(), value.clone());
             }
@@ -288,7 +307,7 @@ impl Server {
             let mut indexes = match &edit.base {
                 Base::Empty => Default::default(),
                 Base::Own => before.remove(&op.key).unwrap().indexes,
-                Base::Moved(key) => before.remove(key).unwrap().indexes,
+                Base::Moved(key) | Base::Adopted(key) => before.remove(key).unwrap().indexes,
             };
             for Cut { index, first, last } in cuts.remove(&op.key).unwrap_or_default() {
                 let rows: &mut [Vec<Row>; 2] = &mut indexes;

@@ -232,7 +232,7 @@ impl Txn {
     }
 
     pub(super) fn on_committed(&mut self, cx: &mut Context<'_>, outcome: Outcome) -> TxnResult {
-        // A split has separated the keys of a move.
+        // The commit has a move, and spans partitions that it may not span.
         if matches!(outcome, Err(Failure::Split)) && self.inputs.limits.allows_moves {
             return self.copy_instead(cx);
         }

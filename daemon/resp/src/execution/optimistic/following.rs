@@ -232,7 +232,8 @@ impl Txn {
         self.unlink(cx, version.filter(|at| *at != UNCOMMITTED));
         let is_refused = matches!(
             outcome,
-            Ok(Answer::NeverApplies) | Err(Failure::Refused(_) | Failure::Declined(_) | Failure::Unmergeable)
+            Ok(Answer::NeverApplies)
+                | Err(Failure::Refused(_) | Failure::Declined(_) | Failure::Unmergeable | Failure::Split)
         );
         let has_failed = is_refused
             || matches!(outcome, Ok(Answer::Executed { .. } | Answer::Unusable(_))) && version.is_none();

@@ -5,6 +5,7 @@ mod caches;
 mod flushes;
 mod large;
 mod long;
+mod moves;
 mod patches;
 mod pins;
 mod random;

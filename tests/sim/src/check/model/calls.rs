@@ -10,7 +10,9 @@ use haystack_wire::message::data::{
     TransactionId, Update, Verdict,
 };
 use haystack_wire::message::forward::{Number, Receipt, reply_in, wrap_reply};
+use haystack_wire::message::patch::Patch;
 use haystack_wire::message::pipelining::{Predecessor, placeholder};
+use haystack_wire::message::rows::Base;
 use haystack_wire::slot::slot_of;
 
 use super::transaction::evaluate;
@@ -187,6 +189,16 @@ impl Model {
         let mut updates = Vec::new();
         let mut local = Vec::new();
         for (key, change) in changes {
+            self.rare.adopted_collections +=
+                u64::from(matches!(&change, Change::Edit(edit) if matches!(edit.base, Base::Adopted(_))));
+            self.rare.adopted_strings +=
+                u64::from(matches!(&change, Change::Patch(it) if it.source.is_some()));
+            let change = match &change {
+                Change::Patch(patch) if let Some(source) = &patch.source => self
+                    .patched(index, source, patch)
+                    .map_or(Change::Delete, |value| Change::Put { value, expiry: patch.expiry }),
+                _ => change,
+            };
             self.committed.push((key.clone(), change.clone()));
             match locked(key) {
                 Some(locked) => updates.push(Update { key: key.clone(), lock: locked.taken_at(), change }),
@@ -217,6 +229,19 @@ impl Model {
         self.locks.remove(key).map(|(_, lock)| lock)
     }
 
+    /// The key's string with a patch applied, if that fits.
+    fn patched(&self, index: u64, key: &Bytes, patch: &Patch) -> Option<Bytes> {
+        let mut value = self.get(key, index + 1)?.value.to_vec();
+        if value.is_empty() || value.len() + patch.growth < patch.len {
+            return None;
+        }
+        value.resize(value.len().max(patch.len), 0);
+        for (offset, bytes) in patch.runs.iter().cloned() {
+            value.splice(offset..offset + bytes.len(), bytes);
+        }
+        Some(value.into())
+    }
+
     pub(super) fn change(&mut self, index: u64, key: &Bytes, change: &Change) {
         let exists = self.get(key, index + 1).is_some();
         let expiry = match change {
@@ -226,16 +251,8 @@ impl Model {
                 *expiry
             }
             Change::Patch(patch) => {
-                let Some(old) = self.get(key, index + 1).filter(|old| !old.value.is_empty()) else { return };
-                if old.value.len() + patch.growth < patch.len {
-                    return;
-                }
-                let mut value = old.value.to_vec();
-                value.resize(value.len().max(patch.len), 0);
-                for (offset, bytes) in patch.runs.iter().cloned() {
-                    value.splice(offset..offset + bytes.len(), bytes);
-                }
-                self.record(index, key, EventKind::Put(value.into()));
+                let Some(value) = self.patched(index, key, patch) else { return };
+                self.record(index, key, EventKind::Put(value));
                 patch.expiry
             }
             Change::Edit(_) | Change::Touch(_) => {

@@ -78,7 +78,7 @@ pub(crate) fn take_edited(
         let base = match &edit.base {
             Base::Empty => None,
             Base::Own => collections.remove(key),
-            Base::Moved(source) => collections.remove(source),
+            Base::Moved(source) | Base::Adopted(source) => collections.remove(source),
         };
         edited.push((key.clone(), Collection::edited(base, edit)));
     }

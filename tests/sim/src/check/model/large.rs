@@ -102,7 +102,7 @@ impl Model {
         let SessionOp::Execute(transaction, ..) = wants else { return false };
         transaction.ops().any(|op| {
             matches!(&op.action, Action::Edit(edit)
-                if matches!(&edit.base, Base::Moved(source) if self.large.hiding.contains(source)))
+                if matches!(&edit.base, Base::Moved(source) | Base::Adopted(source) if self.large.hiding.contains(source)))
         })
     }
 

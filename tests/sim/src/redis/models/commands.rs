@@ -92,6 +92,7 @@ const FAMILIES: [Family; 7] = [
             "SETRANGE key byte member",
             "APPEND key member",
             "BITFIELD key INCRBY u13 bit count",
+            "RENAME key other",
         ],
     },
     Family {
@@ -111,9 +112,10 @@ const FAMILIES: [Family; 7] = [
 ];
 
 /// Commands that replace whole collections. No command reads the scratch key, since the model has no clock.
-const REPLACEMENTS: [&str; 5] = [
+const REPLACEMENTS: [&str; 6] = [
     "DEL key",
     "RENAME key other",
+    "RENAME other key",
     "COPY key other REPLACE",
     "COPY key scratch REPLACE",
     "PEXPIRE scratch count",

@@ -31,7 +31,7 @@ impl Collection {
         let owner = match &edit.base {
             Base::Empty => None,
             Base::Own => Some(listed.key.clone()),
-            Base::Moved(key) => Some(key.clone()),
+            Base::Moved(key) | Base::Adopted(key) => Some(key.clone()),
         };
         let change =
             |row: &RowState| Some((copied_subkey(edit.kind, row.index, &row.subkey)?, row.value.clone()));

@@ -21,7 +21,11 @@ fn edits_match_golden_bytes() {
     let encoded = "04 02 01 'm' 01 02 01 01 'a' 01 01 'v' 02 01 'b' 00";
     check(&[(Action::Edit(edit.clone()), &*format!("08 {encoded}")), (Action::GetNonEmpty, "09")]);
     check(&[(Change::Edit(edit), &*format!("04 {encoded}")), (Change::Touch(Expiry::After(7)), "05 03 07")]);
-    check(&[(Base::Empty, "01"), (Base::Moved(text("k")), "03 01 'k'")]);
+    check(&[
+        (Base::Empty, "01"),
+        (Base::Moved(text("k")), "03 01 'k'"),
+        (Base::Adopted(text("k")), "04 01 'k'"),
+    ]);
     check(&[(Type::Hash, "01"), (Type::List, "02"), (Type::Set, "03"), (Type::Stream, "05")]);
     check(&[(Failure::Empty, "04")]);
     check(&[(Locked { lock: VERSION, item: None }.marked_as_collection(), "c000000080000005 09 00")]);
@@ -43,6 +47,8 @@ fn selections_and_excerpts_match_golden_bytes() {
         (Select::Search { from: End::Back, skip: 3, value: text("v") }, "05 02 03 01 'v'"),
     ]);
     check(&[(Found::Mismatches { value: text("v"), first: 3, count: 4 }, "04 01 'v' 03 04")]);
+    check(&[(Select::Fields, "07")]);
+    check(&[(Found::Fields(vec![Row { subkey: text("s"), value: text("v") }]), "05 01 01 's' 01 'v'")]);
     check(&[
         (Selection { key: 1, select: Select::Preview, ahead: 9 }, "01 04 09"),
         (Selection::DATES, "00 06 00"),

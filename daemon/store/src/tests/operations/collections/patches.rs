@@ -8,7 +8,7 @@ use crate::tree::{COPIED_MAX, PATCHED_MIN};
 /// Writes `ab` at `offset` of a string of `len` bytes.
 fn patch_at(offset: usize, len: usize) -> Patch {
     let growth = (offset + 2).saturating_sub(len);
-    Patch { len: len + growth, growth, expiry: Expiry::Keep, runs: vec![(offset, "ab".into())] }
+    Patch { source: None, len: len + growth, growth, expiry: Expiry::Keep, runs: vec![(offset, "ab".into())] }
 }
 
 fn action(patch: Patch) -> Action {

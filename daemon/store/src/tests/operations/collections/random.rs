@@ -1,4 +1,4 @@
-//! Compares collections with plain maps under random edits, expiry, copies and splits.
+//! Compares collections with plain maps under random edits, renames, expiry, copies and splits.
 
 use std::collections::BTreeMap;
 
@@ -32,12 +32,14 @@ fn random_rows(rng: &mut Rng) -> Vec<RowState> {
 }
 
 pub(super) fn step(log: &mut Log, model: &mut Model, rng: &mut Rng) {
-    let tag = key(true, rng.below(4) as usize);
-    let mut pair = ["a", "b"].map(|name| Bytes::from(format!("{{{}}}{name}", str::from_utf8(&tag).unwrap())));
+    let named = |tag: u64, name| format!("{{{}}}{name}", str::from_utf8(&key(true, tag as usize)).unwrap());
+    let elsewhere = Bytes::from(named(rng.below(4), "a"));
+    let tag = rng.below(4);
+    let mut pair = ["a", "b"].map(|name| Bytes::from(named(tag, name)));
     rng.shuffle(&mut pair);
     let [key, other] = pair;
     let time = log.next * SECOND;
-    match rng.below(14) {
+    match rng.below(17) {
         0 => _ = (log.plain(put(&key, "")), model.remove(&key)),
         1 => {
             log.run(time, &key, Action::Touch(Expiry::After(1)));
@@ -50,6 +52,7 @@ pub(super) fn step(log: &mut Log, model: &mut Model, rng: &mut Rng) {
             let (base, kept) = match choice {
                 6 => (Base::Empty, None),
                 7 => (Base::Moved(other.clone()), model.remove(&other)),
+                8..=10 if elsewhere != key => (Base::Adopted(elsewhere.clone()), model.remove(&elsewhere)),
                 _ => (Base::Own, model.remove(&key)),
             };
             let mut expected = kept.unwrap_or_default();
@@ -61,13 +64,14 @@ pub(super) fn step(log: &mut Log, model: &mut Model, rng: &mut Rng) {
                 };
             }
             model.insert(key.clone(), expected);
-            let source = matches!(base, Base::Moved(_)).then_some((other, Action::Delete));
+            let source = base.source().map(|source| (source.clone(), Action::Delete));
+            let is_participant = !matches!(base, Base::Adopted(_)) && rng.chance(0.3);
             let edit =
                 Edit { kind: Type::SortedSet, base, metadata: Bytes::new(), expiry: Expiry::Keep, rows };
             log.transact(
                 time,
                 all(source.into_iter().chain([(key, Action::Edit(edit.into()))])),
-                rng.chance(0.3),
+                is_participant,
             );
         }
     }

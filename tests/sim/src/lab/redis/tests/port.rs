@@ -17,6 +17,7 @@ mod caches;
 mod changes;
 mod contention;
 mod copies;
+mod costs;
 mod databases;
 mod diagnosis;
 mod errors;
