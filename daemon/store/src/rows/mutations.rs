@@ -3,8 +3,11 @@
 use super::{Change, Contents, Digest, GroupId, KeyHash, Large, Rows, Shape, Table, Trees, Version};
 use crate::caches::Stretch;
 
-pub(super) fn set_version(rows: &mut Rows, key: &[u8], value: &Large, version: Version) {
-    let change = Change::Put(version, Contents::Shared(value));
+pub(super) fn set_version(rows: &mut Rows, key: &[u8], version: Version) {
+    let patched =
+        rows.records().get(key).and_then(|it| Some(Large::patched(key, &it.share(), it.block_sum()?)));
+    let Some(value) = patched else { return };
+    let change = Change::Put(version, Contents::Shared(&value));
     rows.trees.update(None, key, &mut rows.digest, |_, _| (change, ()));
 }
 

@@ -75,8 +75,7 @@ impl Rows {
         blocks.iter().for_each(|block| sum.add(&value, *block));
         let value = Bytes::from(value);
         self.set_patched(key, &value, sum);
-        mutate!(self.limits, PatchKeepsVersion if len >= PATCHED_MIN =>
-            mutations::set_version(self, key, &Large::patched(key, &value, sum), old_version));
+        mutate!(self.limits, PatchKeepsVersion => mutations::set_version(self, key, old_version));
         Some(value)
     }
 }
