@@ -56,6 +56,8 @@ levels! {
         Adoption,
         /// `Select::Fields`.
         FieldLists,
+        /// Users with databases or a key, and the owners of sessions. `PeerMessage::ForwardFor` needs it only of the link's ends.
+        Grants,
     }
 }
 

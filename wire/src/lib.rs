@@ -44,6 +44,7 @@
 
 pub mod address;
 pub mod database;
+pub mod grant;
 pub mod history;
 pub mod ids;
 pub mod internal;

@@ -71,6 +71,7 @@
 //!   map requests and admin queries than datagrams. Administrative changes are exempt. The daemon drops the excess, and
 //!   counts it as `node.drop_excess`.
 
+pub mod access;
 pub mod actions;
 pub mod admin;
 pub mod ages;
@@ -130,6 +131,7 @@ use crate::codec::Encode;
 use crate::frame::MESSAGE_MAX_BYTES;
 use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ViewId};
 use crate::rope::Rope;
+use access::Caller;
 use actions::{ACTIONS_LIMIT, Action, ActionRecord};
 use admin::{AdminReply, AdminRequest, ReplicaReport};
 use broadcast::BroadcastMessage;
@@ -408,6 +410,17 @@ pub enum PeerMessage {
         /// The sender's state.
         report: Box<NodeReport>,
     },
+    /// Like [`Self::Forward`] or [`Self::VotedForward`], for a client that is not trusted like a daemon. Class 2.
+    ForwardFor {
+        /// Identifies the client to the forwarder. Echoed in the reply.
+        token: ForwardToken,
+        /// The client.
+        caller: Caller,
+        /// The sender's vote, if it has one.
+        vote: Option<ReadVote>,
+        /// The request. It is boxed so that the other messages stay small.
+        request: Box<Request>,
+    },
 }
 
 /// An opaque return address for a forwarded request, which lets the forwarder stay stateless.
@@ -607,6 +620,7 @@ tagged!(PeerMessage {
     45 => Recency(message: Boxed),
     46 => Site(message: Boxed),
     47 => NodeReport { mark: Mark, report: Boxed },
+    48 => ForwardFor { token: Plain, caller: Plain, vote: Maybe(Plain), request: Boxed },
 });
 
 tagged!(ClientMessage {

@@ -7,6 +7,7 @@ mod audit;
 mod backups;
 mod blocked;
 mod clock;
+mod confinement;
 mod context;
 mod emptying;
 mod evictor;
@@ -20,6 +21,7 @@ mod latches;
 mod machine;
 mod merged;
 mod outputs;
+mod owners;
 mod pacer;
 mod prefetch;
 mod proposals;
@@ -65,9 +67,12 @@ use crate::store::{Limits, Lookup, Remains, Store};
 use audit::Audit;
 use backups::Backups;
 use clock::Clock;
+pub(crate) use confinement::{confine, show_only};
 use emptying::Emptied;
 use evictor::Evictor;
 use large::LargeCommits;
+use owners::Owners;
+pub(crate) use owners::{is_opening, with_owner};
 use pacer::Pacer;
 use reconfiguration::Reconfiguration;
 use replica::Replica;
@@ -97,6 +102,7 @@ pub struct Group {
     clock: Clock,
     requests: Requests,
     resolver: Resolver,
+    owners: Owners,
     large: LargeCommits,
     reconfiguration: Reconfiguration,
     splitter: Splitter,
@@ -173,6 +179,7 @@ impl Group {
             clock: Clock::new(now, None),
             requests: Requests::new(now, config.session_ttl, config.memory.ceiling()),
             resolver: Resolver::default(),
+            owners: Owners::default(),
             large: LargeCommits::default(),
             reconfiguration: Reconfiguration::new(now),
             splitter: Splitter::new(config.split_step),

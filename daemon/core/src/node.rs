@@ -9,6 +9,7 @@
 //! | `downloads` | the long values that clients are fetching | nothing |
 //! | `inspector` | the questions for diagnosis that wait for the Redis port | transport, worker; reads control |
 
+mod accounts;
 mod control;
 mod downloads;
 mod inspector;
@@ -31,12 +32,14 @@ use haystack_wire::ids::{Ballot, Boot, ClusterId, GroupId, LinkEnd, NodeId, Slot
 use haystack_wire::keys::{KeyRing, Rights, Role};
 use haystack_wire::level::Level;
 use haystack_wire::link::{Endpoint, LinkId, Transmit};
+use haystack_wire::message::access::Caller;
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::{AdminReply, Status};
 use haystack_wire::message::client::{Refusal, Reply, Request, RequestBody};
 use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::{Partition, PartitionMap, Standing};
 use haystack_wire::message::download::DownloadRequest;
+use haystack_wire::message::election::ReadVote;
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::health::{Finding, Fitness, Term};
@@ -56,11 +59,12 @@ use crate::config::Config;
 use crate::directory::identity_file::{IdentityRecord, Intent};
 #[cfg(feature = "fault-injection")]
 use crate::faults::{FaultCounters, FaultRates};
-use crate::group::{Group, Handled, Out, ReplyTo};
+use crate::group::{Group, Handled, Out, ReplyTo, show_only};
 use crate::membership::health::Processor;
 use crate::stats::Stats;
 use crate::storage::{Completion, Job, Journal, Opened, Stored};
 use crate::store::Defrag;
+use accounts::Access;
 pub use control::REPAIR_WAIT_MAX;
 use control::{Context, Control};
 use downloads::Downloads;
@@ -653,7 +657,7 @@ impl Node {
             && let Some(incoming) = self.transport.poll_incoming()
         {
             match incoming {
-                Incoming::Client { link, rights, bytes } => self.on_client_bytes(now, link, rights, &bytes),
+                Incoming::Client { link, access, bytes } => self.on_client_bytes(now, link, &access, &bytes),
                 Incoming::Peer { link, from, bytes } => self.on_peer_bytes(now, link, from, &bytes),
                 Incoming::Unblocked { link, peer } => {
                     self.worker.handle_writable(now, peer, self.transport.take_blocked(peer));
@@ -668,7 +672,7 @@ impl Node {
 
     /// Handles a delivery on a client's link: either one message or a batch of requests.
     #[inline(never)]
-    fn on_client_bytes(&mut self, now: Instant, link: LinkId, rights: Rights, bytes: &Bytes) {
+    fn on_client_bytes(&mut self, now: Instant, link: LinkId, access: &Access, bytes: &Bytes) {
         let is_batch = batch::is_batch(bytes);
         if is_batch && !self.router.admits_batch(bytes.len()) {
             return;
@@ -679,13 +683,22 @@ impl Node {
                 ClientMessage::Request(request) => {
                     self.router.count_request();
                     let from = Requester::Client(link);
-                    match &refusal {
-                        None => self.on_request(now, from, rights, request),
-                        Some(refusal) => self.refuse(now, from.reply_to(now), request, refusal.clone()),
+                    match refusal.clone().map_or_else(|| access.admit(request), Err) {
+                        Ok((rights, caller)) => {
+                            self.on_request(now, from.reply_to(now, caller), rights, request)
+                        }
+                        Err(refusal) => {
+                            self.refuse(now, from.reply_to(now, Caller::default()), request, refusal)
+                        }
                     }
                 }
                 _ if is_batch => return Err(DecodeError::Invalid("batch")),
-                _ if !self.router.admits_query(&mut self.transport, link, rights, message) => {}
+                _ if !self.router.admits_query(
+                    &mut self.transport,
+                    link,
+                    access.cluster_rights(),
+                    message,
+                ) => {}
                 ClientMessage::MapRequest { id, held } => {
                     self.transport
                         .reply_to_client(link, &ServerMessage::TakesVotes(self.worker.takes_votes()));
@@ -714,6 +727,7 @@ impl Node {
                     let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
                     let cluster = self.control.cluster();
                     let question = (**question).clone();
+                    let rights = access.cluster_rights();
                     self.inspector.handle_client(cx, cluster, (link, *id), rights, *node, question);
                 }
                 ClientMessage::Admin { id, request } => {
@@ -747,26 +761,18 @@ impl Node {
             .reply_to_client(link, &ServerMessage::Admin { id, reply: AdminReply::Done(String::new()) });
     }
 
-    fn on_request(&mut self, now: Instant, from: Requester, rights: Rights, request: &Request) {
+    fn on_request(&mut self, now: Instant, to: ReplyTo, rights: Rights, request: &Request) {
         match &request.body {
             RequestBody::Command(command) if DownloadRequest::matches(command) => {
-                self.on_download_request(now, from, rights, request, command);
+                self.on_download_request(now, to, rights, request, command);
             }
-            _ => self.serve(now, from, from.reply_to(now), rights, request, request),
+            _ => self.serve(now, to, rights, request, request),
         }
     }
 
     /// Serves `request` if a local replica can, and otherwise forwards it in the form in which it was `received`.
     #[inline]
-    fn serve(
-        &mut self,
-        now: Instant,
-        from: Requester,
-        to: ReplyTo,
-        rights: Rights,
-        request: &Request,
-        received: &Request,
-    ) {
+    fn serve(&mut self, now: Instant, to: ReplyTo, rights: Rights, request: &Request, received: &Request) {
         if self.control.cluster().fences(request) {
             return self.refuse(now, to, request, Refusal::NotReady);
         }
@@ -774,7 +780,7 @@ impl Node {
             Handled::Taken => self.drain_worker(now),
             Handled::NotLeader(leader) => {
                 let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-                self.router.forward(cx, self.control.cluster(), from, rights, received, leader);
+                self.router.forward(cx, self.control.cluster(), to, rights, received, leader);
             }
         }
     }
@@ -783,22 +789,21 @@ impl Node {
     fn on_download_request(
         &mut self,
         now: Instant,
-        from: Requester,
+        to: ReplyTo,
         rights: Rights,
         request: &Request,
         command: &Bytes,
     ) {
-        let to = from.reply_to(now);
         match decode_whole(command, "download request") {
             Ok(DownloadRequest::Wrapped(body)) => {
                 let to = ReplyTo { downloads: true, ..to };
-                self.serve(now, from, to, rights, &Request { body, ..*request }, request);
+                self.serve(now, to, rights, &Request { body, ..*request }, request);
             }
             Ok(DownloadRequest::Piece { token, .. } | DownloadRequest::End(token))
                 if token.node != self.id() =>
             {
                 let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-                self.router.forward_to(cx, self.control.cluster(), from, rights, request, Some(token.node));
+                self.router.forward_to(cx, self.control.cluster(), to, rights, request, Some(token.node));
             }
             Ok(DownloadRequest::Piece { token, number }) => {
                 let reply = Reply {
@@ -825,10 +830,10 @@ impl Node {
             return;
         };
         let request = Request { id: from.0.into(), group, history, body: RequestBody::Command(call) };
-        let reply_to = Requester::LOCAL.reply_to(now);
+        let reply_to = Requester::LOCAL.reply_to(now, Caller::TRUSTED);
         if let Handled::NotLeader(leader) = self.worker.handle_request(now, reply_to, Rights::ALL, &request) {
             let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-            self.router.forward(cx, self.control.cluster(), Requester::LOCAL, Rights::ALL, &request, leader);
+            self.router.forward(cx, self.control.cluster(), reply_to, Rights::ALL, &request, leader);
         }
     }
 
@@ -888,14 +893,27 @@ impl Node {
             PeerMessage::Caches(report) => self.worker.handle_cache_report(from, *report),
             PeerMessage::Recency(message) => self.worker.handle_recency(now, from, *message),
             PeerMessage::View(message) => self.on_view_message(now, from, message),
-            // The forwarding node has checked its client's rights.
             PeerMessage::Forward { token, request } => {
-                self.on_request(now, Requester::Peer(link, token), Rights::ALL, &request);
+                self.on_forward(
+                    now,
+                    from,
+                    Requester::Peer(link, token).reply_to(now, Caller::TRUSTED),
+                    None,
+                    &request,
+                );
             }
             PeerMessage::VotedForward { token, vote, request } => {
-                let requester = Requester::Peer(link, token);
-                self.on_request(now, requester, Rights::ALL, &request);
-                self.worker.handle_vote(from, vote, requester.reply_to(now), &request);
+                let to = Requester::Peer(link, token).reply_to(now, Caller::TRUSTED);
+                self.on_forward(now, from, to, Some(vote), &request);
+            }
+            PeerMessage::ForwardFor { token, caller, vote, request } => {
+                self.on_forward(
+                    now,
+                    from,
+                    Requester::Peer(link, token).reply_to(now, caller),
+                    vote,
+                    &request,
+                );
             }
             PeerMessage::Forwarded { token, reply } => {
                 self.router.handle_forwarded(&mut self.transport, self.control.cluster(), token, reply);
@@ -910,6 +928,22 @@ impl Node {
                 self.answer_inspection(now, Asker { from: Requester::Client(LinkId(token.0)), id }, *findings)
             }
             other => self.with_control(now, |control, cx| control.handle_peer_message(cx, link, from, other)),
+        }
+    }
+
+    /// Handles a forwarded request. The node that has the client's link has checked its rights and its grant.
+    #[inline]
+    fn on_forward(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        to: ReplyTo,
+        vote: Option<ReadVote>,
+        request: &Request,
+    ) {
+        self.on_request(now, to, Rights::ALL, request);
+        if let Some(vote) = vote {
+            self.worker.handle_vote(from, vote, to, request);
         }
     }
 
@@ -993,6 +1027,9 @@ impl Node {
             }
             Some(Out::Bulk { to, message }) => self.transport.send_bulk(now, to, &message),
             Some(Out::Reply { reply_to: to, mut reply }) => {
+                if let Some(database) = to.caller.database {
+                    show_only(database, &mut reply.outcome);
+                }
                 if to.downloads {
                     reply.outcome = self.downloads.offer(now, reply.outcome, self.router.rng());
                 }

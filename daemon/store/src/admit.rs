@@ -96,7 +96,7 @@ impl Admitter<'_> {
             Command::Write { .. } => return Err(Refusal::Malformed),
             // Only the leader proposes this. A client could otherwise end the sessions of others.
             Command::ExpireSessions { .. } => return Err(Refusal::Forbidden),
-            Command::OpenSession => {
+            Command::OpenSession | Command::OpenSessionAs(_) => {
                 // Pending entries count too, since applying them checks no limit.
                 if self.sessions.own() + pending.sessions >= self.limits().sessions {
                     return Err(Refusal::Overloaded);
@@ -181,7 +181,7 @@ impl Admitter<'_> {
     }
 
     /// Looks up a session. `Ok(None)` if the entry that opens it may not be applied yet.
-    fn find_session(&self, id: SessionId) -> Result<Option<&Session>, Outcome> {
+    pub(super) fn find_session(&self, id: SessionId) -> Result<Option<&Session>, Outcome> {
         match self.sessions.get(id) {
             Some(session) => Ok(Some(session)),
             // The ID is the position of the opening entry. A new leader may not have applied that yet, and must not

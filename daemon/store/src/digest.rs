@@ -9,6 +9,7 @@
 //! represented by its stored hash, and a patched one by its [`BlockSum`]. The digest detects bugs, not attacks: log writers are trusted.
 
 use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
+use haystack_wire::message::access::Principal;
 use haystack_wire::message::client::{Effect, Versioned};
 use haystack_wire::unlisted_variant;
 use twox_hash::XxHash3_128;
@@ -140,6 +141,15 @@ fn session(id: SessionId, ack_below: u64) -> u128 {
     element([SESSION | u64::from(id.group.0), id.index.0, ack_below])
 }
 
+/// Differs from every element of [`session`] in its length.
+fn ownership(id: SessionId, owner: Principal) -> u128 {
+    let [kind, key] = match owner {
+        Principal::Shared(rights) => [0, rights.bits().into()],
+        Principal::User(key) => [1, u64::from_be_bytes(key.0)],
+    };
+    element([SESSION | u64::from(id.group.0), id.index.0, kind, key])
+}
+
 impl Digest {
     /// The digest of the empty set. No other set is expected to have it.
     pub(super) const NOTHING: Self = Self(0);
@@ -199,8 +209,14 @@ impl Digest {
     }
 
     /// The digest of a session and its cached replies.
-    pub(super) fn of_session(id: SessionId, ack_below: u64, replies: &[CachedReply]) -> Self {
+    pub(super) fn of_session(
+        id: SessionId,
+        ack_below: u64,
+        owner: Option<Principal>,
+        replies: &[CachedReply],
+    ) -> Self {
         let mut digest = Self(session(id, ack_below));
+        owner.into_iter().for_each(|owner| digest.add(ownership(id, owner)));
         replies.iter().for_each(|remembered| digest.add(reply(id, remembered)));
         digest
     }

@@ -15,7 +15,8 @@
 //! A partition with flushed keys uses format 6, which adds its [tombstones](crate::tombstones) before the boundary keys.
 //! From format 3 on, the bit [`HAS_ORIGIN`] in the format byte says that the clock's origin and outages follow the clock.
 //!
-//! Sessions in ID order: group, index, `ack_below`, number of replies, then the replies in `seq` order. A reply is
+//! Sessions in ID order: group, index, `ack_below`, number of replies, any [owner](HAS_OWNER), then the replies in `seq`
+//! order. A reply is
 //! `seq - ack_below`, slot (2 bytes), kind (1 byte) and, except for kind 0, a version. The kinds are: 0 never applies, 1
 //! written, 2 deleted nothing, 3 deleted a value, 4 mismatch with nothing, 5 mismatch with a value, 6 transaction.
 //! Kinds 3 and 5 add the version (group, index) of the record that was found. Kind 5 then adds its value, and kind 6
@@ -56,6 +57,8 @@ pub(super) const FORMAT_LARGE: u8 = 5;
 pub(super) const FORMAT_FLUSHES: u8 = 6;
 /// Added to the format byte of a state whose clock has an origin, and which so needs feature level 9.
 pub(super) const HAS_ORIGIN: u8 = 0x80;
+/// Added to the number of a session's replies if its owner follows, which needs feature level 9.
+pub(super) const HAS_OWNER: u64 = 0x80;
 /// Marks the length of a value that the digest covers by its blocks. Such a value needs feature level 6.
 pub(super) const PATCHED: usize = 1 << 29;
 /// Maximum bytes per chunk, about a millisecond of work. A single larger element may exceed it.
@@ -452,7 +455,8 @@ fn write_session(id: SessionId, session: &Session, skip: u64, out: &mut Piece) -
     if skip == 0 {
         id.encode(&mut out.bytes);
         put_varint(&mut out.bytes, session.ack_below);
-        put_varint(&mut out.bytes, session.replies.len() as u64);
+        put_varint(&mut out.bytes, session.replies.len() as u64 | session.owner.map_or(0, |_| HAS_OWNER));
+        session.owner.iter().for_each(|owner| owner.encode(&mut out.bytes));
     }
     let mut done = skip;
     for reply in session.replies.iter().skip(skip as usize) {

@@ -4,6 +4,7 @@ mod apply;
 mod calls;
 mod large;
 mod mutations;
+mod owners;
 mod pins;
 mod pipelining;
 mod receipts;

@@ -8,6 +8,7 @@ use haystack_instrument::mutation::mutate;
 use haystack_wire::codec::{Decode, DecodeError, Reader};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::COUNTER_LIMIT;
+use haystack_wire::message::access::Principal;
 use haystack_wire::message::client::{Effect, KEY_LIMIT, Outcome, SESSION_WINDOW, VALUE_LIMIT, Versioned};
 use haystack_wire::message::data::TRANSACTION_BYTES_MAX;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
@@ -17,7 +18,8 @@ use thiserror::Error;
 
 use crate::digest::{BlockSum, Digest, KeyHash};
 use crate::frozen::{
-    FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, FrozenId, HAS_ORIGIN, range,
+    FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, FrozenId, HAS_ORIGIN, HAS_OWNER,
+    range,
 };
 use crate::layout::Collection;
 use crate::limits::Limits;
@@ -373,6 +375,8 @@ impl Restore {
         let id = SessionId::decode(reader)?;
         let ack_below = reader.varint("ack_below")?;
         let replies = reader.varint("replies")?;
+        let owner = (replies & HAS_OWNER != 0).then(|| Principal::decode(reader)).transpose()?;
+        let replies = replies & !HAS_OWNER;
         if self.last_session.is_some_and(|last| last >= id) {
             return Err(RestoreError::Malformed("sessions not in order"));
         }
@@ -384,7 +388,7 @@ impl Restore {
         }
         self.last_session = Some(id);
         self.sessions = self.sessions.checked_sub(1).ok_or(RestoreError::Malformed("too many sessions"))?;
-        let session = Session { ack_below, ..Session::new(LogIndex::ZERO) };
+        let session = Session { ack_below, ..Session::new(LogIndex::ZERO, owner) };
         self.store.sessions.insert(id, session);
         self.replies = replies;
         Ok(())

@@ -10,6 +10,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
+use haystack_wire::message::access::Principal;
 use haystack_wire::message::client::SESSION_WINDOW;
 use haystack_wire::message::data::{Decision, TransactionId, Update};
 use smallvec::SmallVec;
@@ -27,6 +28,8 @@ const CHANGED_LIMIT: usize = 1024;
 pub(super) struct Session {
     /// Replies below this sequence number are dropped, and operations below it can no longer apply. At least 1.
     pub(super) ack_below: u64,
+    /// The key that opened the session, from feature level 9 on.
+    pub(super) owner: Option<Principal>,
     /// The last entry that changed the session: not part of the state, for copy-on-write only.
     pub(super) touched: LogIndex,
     /// Bytes of values in the replies.
@@ -55,12 +58,12 @@ pub(super) const fn window(ack_below: u64, seq: u64) -> Window {
 }
 
 impl Session {
-    pub(super) const fn new(touched: LogIndex) -> Self {
-        Self { ack_below: 1, touched, pinned: 0, counted: Digest::NOTHING, replies: SmallVec::new() }
+    pub(super) const fn new(touched: LogIndex, owner: Option<Principal>) -> Self {
+        Self { ack_below: 1, owner, touched, pinned: 0, counted: Digest::NOTHING, replies: SmallVec::new() }
     }
 
     pub(super) fn digest(&self, id: SessionId) -> Digest {
-        Digest::of_session(id, self.ack_below, &self.replies)
+        Digest::of_session(id, self.ack_below, self.owner, &self.replies)
     }
 
     /// Hashes the session and adds it to a digest that does not yet include it.

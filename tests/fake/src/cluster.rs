@@ -198,7 +198,7 @@ impl Cluster {
                 group.query(epoch, decode_whole(bytes, "Query").unwrap()).unwrap_or_else(Outcome::Refused)
             }
             RequestBody::Command(bytes) => match decode_whole::<Command>(bytes, "Command").unwrap() {
-                Command::OpenSession => group.open(request.group),
+                Command::OpenSession | Command::OpenSessionAs(_) => group.open(request.group),
                 Command::Write { session, seq, ack_below, write } => {
                     let key = write.key();
                     let told = group.told(session, seq);

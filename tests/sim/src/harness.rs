@@ -40,8 +40,8 @@ pub(crate) fn config(limits: Limits, read_lease: Duration, mutations: Mutations)
 }
 
 /// The sender of a request. Bits 40 and up of the request ID identify the client.
-pub(crate) const fn origin(request: &Request) -> ReplyTo {
-    ReplyTo { handle: [request.id >> 40, 0], forwarded: false, downloads: false, received: Instant::ZERO }
+pub(crate) fn origin(request: &Request) -> ReplyTo {
+    ReplyTo { handle: [request.id >> 40, 0], ..ReplyTo::default() }
 }
 
 /// The hosts' event loop. An implementation supplies the clocks, the network and the clients.

@@ -110,7 +110,7 @@ pub(super) fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
     let (keys, awaited, others): (&[_], &[_], _) = match query {
         Query::Read { keys } | Query::Observe { keys } => (keys, &[], [None; 2]),
         Query::Wait { keys, .. } => (&[], keys, [None; 2]),
-        Query::Count { .. } | Query::Census { .. } => (&[], &[], [None; 2]),
+        Query::Count { .. } | Query::Census { .. } | Query::Owner(_) => (&[], &[], [None; 2]),
         Query::List { prefix, after, .. }
         | Query::ListTyped { prefix, after, .. }
         | Query::ListFlushable { prefix, after, .. } => (&[], &[], [Some(prefix), after.as_ref()]),

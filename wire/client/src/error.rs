@@ -275,6 +275,7 @@ impl fmt::Display for Reason<'_> {
             Refusal::OutOfWindow => f.write_str("the operation's sequence number is outside its session's window"),
             Refusal::NotReady => f.write_str("the cluster is not ready: the partition has no leader, as during an election or while a majority of its replicas is down, or a restore is unfinished; see `haystackctl status`"),
             Refusal::Forbidden => f.write_str("permission denied: the key file does not allow this operation"),
+            Refusal::Denied(denial) => write!(f, "permission denied: {denial}"),
             Refusal::Collection => f.write_str(
                 "the page holds a hash, list or other collection of the Redis port, which a scan cannot return: use \
                  `Client::list_with` and `ListOptions::with_collections`, or `haystackctl dump`",

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::grant::Denial;
 use haystack_wire::ids::Epoch;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::client::Refusal;
@@ -105,8 +106,11 @@ pub(super) fn on_refused(
             op.switch_daemon();
             PAUSE
         }
-        Refusal::OutOfWindow => {
-            // This should not happen, as the client enforces the session window. Recover with a new session.
+        // The client enforces the session window, so this happens only if its key was replaced by another user's. Recover
+        // with a new session.
+        _ if refusal == Refusal::OutOfWindow
+            || matches!(&refusal, Refusal::Denied(it) if **it == Denial::Session) =>
+        {
             if let Some((session, _)) = op.session {
                 groups.drop_session(session);
             }

@@ -58,7 +58,7 @@ pub use haystack_base::ids::ConnectionId;
 use haystack_base::ids::{Boot, LinkEnd, NetworkId, NodeId};
 use thiserror::Error;
 
-use crate::keys::{KeyId, Rights, Role};
+use crate::keys::{KeyId, Rights, Role, USER_CLAIM};
 
 pub use hint::{Reset, put_reset, put_version_negotiation};
 pub(crate) use parameters::put_grease;
@@ -397,6 +397,7 @@ impl LongHeader {
         out.put_u8(match self.role {
             Role::Peer => 0,
             Role::Client(rights) => 0x80 | rights.bits(),
+            Role::User(_) => 0x80 | USER_CLAIM.bits(),
         });
         out.put_slice(&self.process_random);
         out.put_u64(self.counter);

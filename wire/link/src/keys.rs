@@ -12,8 +12,12 @@
 //! The cluster key is 32 random bytes. The seven client keys, one per set of rights, are derived from it, so every
 //! daemon knows them, but a client cannot derive a key with other rights. Every derivation is HKDF-Expand (RFC 5869)
 //! with SHA-256 and a distinct label. HKDF-Extract is skipped because the key is already uniformly random.
+//!
+//! A user's key is derived from the cluster key and a [`UserKey`]. Its file and its handshake look like those of a client
+//! key with the rights `rw`. A daemon recognizes it by its ID, and applies the user's grant instead.
 
 use core::fmt;
+use std::sync::Arc;
 
 use haystack_base::ids::{ConnectionId, NetworkId};
 use ring::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
@@ -31,6 +35,10 @@ const LABEL_CLIENT: &[u8] = b"haystack 1 client\0";
 const LABEL_ID: &[u8] = b"haystack 1 key id\0";
 const LABEL_NEXT: &[u8] = b"haystack 1 next key\0";
 const LABEL_RESET: &[u8] = b"haystack 1 reset\0";
+const LABEL_USER: &[u8] = b"haystack 1 user\0";
+
+/// The rights that the holder of a user's key claims.
+pub(crate) const USER_CLAIM: Rights = Rights { read: true, write: true, admin: false };
 
 /// A client's permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -113,7 +121,20 @@ pub enum Role {
     Peer,
     /// A client, with its rights.
     Client(Rights),
+    /// A client with a user's key, as a daemon sees it.
+    User(UserKey),
 }
+
+impl Role {
+    /// The role that such a process names in its datagrams.
+    pub(crate) const fn claimed(self) -> Self {
+        if let Self::User(_) = self { Self::Client(USER_CLAIM) } else { self }
+    }
+}
+
+/// The random number from which a user's key is derived. It is no secret. The key works while the user's record has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct UserKey(pub [u8; 8]);
 
 /// Identifies a key without revealing it: four bytes derived from the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -253,6 +274,8 @@ impl Key {
 #[derive(Clone, Debug, Default)]
 pub struct KeyRing {
     keys: Vec<Key>,
+    /// The users' keys that a daemon accepts, in the order of their IDs.
+    users: Arc<[Key]>,
 }
 
 impl KeyRing {
@@ -273,12 +296,8 @@ impl KeyRing {
                 continue;
             }
             let (role, secret) = parse_line(line, number)?;
-            let clients: Vec<Key> = match role {
-                Role::Peer => {
-                    (1..=7).map(Rights::from_bits).map(|rights| client_of(&secret, rights)).collect()
-                }
-                Role::Client(_) => Vec::new(),
-            };
+            let all_rights = (1..=7).map(Rights::from_bits).filter(|_| role == Role::Peer);
+            let clients: Vec<Key> = all_rights.map(|rights| client_of(&secret, rights)).collect();
             let key = Key::new(role, secret);
             let changes =
                 ring.cluster_keys().count() == 1 && role == Role::Peer && ring.find(key.id).is_none();
@@ -334,6 +353,22 @@ impl KeyRing {
         Some(format!("{CLIENT_WORD} {rights} {}\n", key.secret.to_hex()))
     }
 
+    /// The text of a user's key file. `None` if the ring has no cluster key.
+    pub fn user_key(&self, user: UserKey) -> Option<String> {
+        let primary = self.keys.first().filter(|key| key.role == Role::Peer)?;
+        Some(format!("{CLIENT_WORD} {USER_CLAIM} {}\n", user_of(&primary.secret, user).secret.to_hex()))
+    }
+
+    /// This ring, which also accepts the keys of exactly these users under each of its cluster keys.
+    #[must_use]
+    pub fn with_users(&self, users: impl Iterator<Item = UserKey>) -> Self {
+        let cluster = || self.keys.iter().filter(|key| key.role == Role::Peer);
+        let mut derived =
+            Vec::from_iter(users.flat_map(|it| cluster().map(move |key| user_of(&key.secret, it))));
+        derived.sort_by_key(|key| key.id);
+        Self { keys: self.keys.clone(), users: derived.into() }
+    }
+
     /// The primary key for `role`: [`KeyId::NONE`] if the ring is empty, `None` if it has no such key.
     pub fn active(&self, role: Role) -> Option<KeyId> {
         if self.is_empty() {
@@ -343,7 +378,9 @@ impl KeyRing {
     }
 
     pub(crate) fn find(&self, id: KeyId) -> Option<&Key> {
-        self.keys.iter().find(|key| key.id == id)
+        // A user's key that happens to have the ID of another key must not displace that of the cluster.
+        let of_user = || self.users.binary_search_by_key(&id, |key| key.id).ok().map(|at| &self.users[at]);
+        self.keys.iter().find(|key| key.id == id).or_else(of_user)
     }
 
     /// The token that authenticates a RESET for `id`, or `None` without keys. It is sent in the sealed handshake. It is
@@ -378,6 +415,10 @@ impl fmt::Debug for ResetToken {
 
 fn client_of(cluster: &Secret, rights: Rights) -> Key {
     Key::new(Role::Client(rights), Secret(cluster.derive(&[LABEL_CLIENT, &[rights.bits()]])))
+}
+
+fn user_of(cluster: &Secret, user: UserKey) -> Key {
+    Key::new(Role::User(user), Secret(cluster.derive(&[LABEL_USER, &user.0])))
 }
 
 fn parse_line(line: &str, number: usize) -> Result<(Role, Secret), KeyError> {

@@ -10,12 +10,12 @@
 //!
 //! | First byte | Contents |
 //! |---|---|
-//! | 1 to 5 | A `Command` |
+//! | 1 to 5, 7 | A `Command` |
 //! | 6 | Only in the log: a time stamp, then a command or call. See `data::stamp` |
 //! | 16 to 24, 26, 64 | A `data::Call` |
 //! | 25 | A `large::LargeCall` follows |
 //! | 30, 31 | A `latch::Envelope`, within which 29 marks a filter |
-//! | 32 to 36, 47 to 50, 65 | A `data::Query` |
+//! | 32 to 36, 47 to 50, 65, 66 | A `data::Query` |
 //! | 37 to 39 | A `fetch::KeyRequest` |
 //! | 40 to 46, 52 to 54 | A `backup::BackupRequest` |
 //! | 56 | A `forward::ForwardRequest` follows |
@@ -34,6 +34,7 @@ use super::detached::DownloadReply;
 use super::directory::SlotRange;
 use super::large::LargeReply;
 use crate::codec::Encode as _;
+use crate::grant::Denial;
 use crate::ids::{Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
 
 pub use super::command::{Command, EXPIRE_LIMIT, Expect, Write};
@@ -252,9 +253,9 @@ impl Outcome {
     #[inline]
     pub fn without_reasons(&self) -> Option<Self> {
         match self {
-            Self::Refused(Refusal::Collection | Refusal::RestoreEnded | Refusal::Declined(_)) => {
-                Some(Self::Refused(Refusal::Forbidden))
-            }
+            Self::Refused(
+                Refusal::Collection | Refusal::RestoreEnded | Refusal::Declined(_) | Refusal::Denied(_),
+            ) => Some(Self::Refused(Refusal::Forbidden)),
             Self::Response(response) => match **response {
                 Response::Tracker(token) => Some(Response::Count(token).into()),
                 Response::Progress(is_active) => Some(Response::Count(is_active.into()).into()),
@@ -348,17 +349,31 @@ pub enum Refusal {
     /// The write asked for a shortcut that the leader cannot take. Only the Redis gateway sends such writes.
     #[doc(hidden)]
     Declined(Decline),
+    /// The grant of the key's user does not allow this, or the session belongs to another key.
+    Denied(Box<Denial>),
 }
 
 impl Refusal {
     /// Whether an equal request would be refused too.
     #[doc(hidden)]
     pub const fn is_final(&self) -> bool {
-        use Refusal::{Collection, Declined, Forbidden, Full, Malformed, RestoreEnded, TooLarge};
+        use Refusal::{Collection, Declined, Denied, Forbidden, Full, Malformed, RestoreEnded, TooLarge};
         matches!(
             self,
-            Full | TooLarge { .. } | Forbidden | Malformed | Collection | RestoreEnded | Declined(_)
+            Full | TooLarge { .. }
+                | Forbidden
+                | Malformed
+                | Collection
+                | RestoreEnded
+                | Declined(_)
+                | Denied(_)
         )
+    }
+}
+
+impl From<Denial> for Refusal {
+    fn from(denial: Denial) -> Self {
+        Self::Denied(Box::new(denial))
     }
 }
 

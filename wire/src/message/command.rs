@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::access::Principal;
 use super::format::{Blob, Counter, Many, Plain, Shared, tagged};
 use super::limits::{KEY_LIMIT, VALUE_LIMIT};
 use crate::ids::{SessionId, Version};
@@ -50,6 +51,17 @@ pub enum Command {
         /// The first unused sequence number. Acknowledges all replies below it.
         ack_below: u64,
     },
+    /// Like [`Self::OpenSession`], for a session that belongs to this key. From feature level 9 on, a leader appends it in
+    /// place of a client's `OpenSession`.
+    OpenSessionAs(Principal),
+}
+
+impl Command {
+    /// Whether the bytes of a command open a session, judged by their tag.
+    #[inline]
+    pub const fn is_open(command: &[u8]) -> bool {
+        matches!(command, [1 | 7, ..])
+    }
 }
 
 /// A write to a single key.
@@ -106,6 +118,7 @@ tagged!(Command {
     3 => Resolve { session: Plain, seq: Counter, key: KEY },
     4 => ExpireSessions { sessions: Many::of(EXPIRE_LIMIT, 2, Plain) },
     5 => CloseSession { session: Plain, ack_below: Counter },
+    7 => OpenSessionAs(owner: Plain),
 });
 
 tagged!(Write {

@@ -17,6 +17,7 @@ mod verdicts;
 
 use bytes::Bytes;
 
+use super::access::Ownership;
 use super::blind_write::BlindWrite;
 use super::caches::Victim;
 use super::census::Census;
@@ -441,6 +442,8 @@ pub enum Query {
         /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
         slots: SlotRange,
     },
+    /// Asks a transaction's primary partition who owns its ID. Answered by [`Response::Owner`]. It needs feature level 9.
+    Owner(TransactionId),
 }
 
 /// The state of a key, from which a reader can tell whether it was written since an earlier read.
@@ -600,4 +603,6 @@ pub enum Response {
     Held(LogIndex),
     /// The tracker or the latch on scopes has ended, or is unknown.
     Ended,
+    /// The owner of a transaction's ID.
+    Owner(TransactionId, Ownership),
 }

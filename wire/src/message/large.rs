@@ -2,6 +2,7 @@
 
 use bytes::{BufMut as _, Bytes};
 
+use super::access::Principal;
 use super::data::{Change, Expiry, Feed, TransactionId};
 use super::directory::SlotRange;
 use super::format::{Amount, Blob, Counter, Flag, Many, Maybe, Plain, record, tagged};
@@ -271,6 +272,16 @@ pub enum LargeCall {
         /// Repeated in the reply.
         serial: u32,
     },
+    /// Like [`Self::Open`], and also opens the session in the commit's ID, which records the owner until the commit is
+    /// forgotten. A leader appends it in place of a user's `Open`. It needs feature level 9.
+    OpenAs {
+        /// The client's key.
+        owner: Principal,
+        /// See [`Self::Open`].
+        primary: Slot,
+        /// See [`Self::Open`].
+        slots: Vec<SlotRange>,
+    },
 }
 
 impl LargeCall {
@@ -280,6 +291,12 @@ impl LargeCall {
     /// Whether the bytes of a command are a large call, judged by their tag.
     pub const fn matches(command: &[u8]) -> bool {
         matches!(command, [Self::TAG, ..])
+    }
+
+    /// Whether the bytes of a command are a [`Self::Open`] or a [`Self::OpenAs`].
+    #[inline]
+    pub const fn is_open(command: &[u8]) -> bool {
+        matches!(command, [Self::TAG, 1 | 10, ..])
     }
 
     /// Whether the bytes of a command are a [`Self::Stage`].
@@ -350,6 +367,7 @@ tagged!(LargeCall {
     7 => Slice { id: Plain, share: Plain, work: Amount, serial: Amount },
     8 => Forget { id: Plain },
     9 => HidingSlice { id: Plain, share: Plain, work: Amount, serial: Amount },
+    10 => OpenAs { owner: Plain, primary: Plain, slots: PER_PARTITION },
 });
 tagged!(LargeReply {
     1 => Opened(id: Plain),

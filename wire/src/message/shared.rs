@@ -21,8 +21,9 @@ use super::caches::{CacheRules, Policy, Scope};
 use super::ledger::Ledger;
 use super::plan::Settings;
 use crate::codec::{DecodeError, decode_whole, encode_whole};
+use crate::grant::{Databases, Grant};
 use crate::ids::ClusterId;
-use crate::keys::{KEY_BYTES, KeyId, KeyRing, Rights};
+use crate::keys::{KEY_BYTES, KeyId, KeyRing, Rights, UserKey};
 pub(super) use codec::NAMED_SETTINGS;
 pub use isolation::{BACKUP_ISOLATION, is_isolated};
 pub use verdict::BackupVerdict;
@@ -79,8 +80,8 @@ pub struct Extension {
     pub preferred_zones: Vec<String>,
 }
 
-/// A user of the Redis port.
-#[derive(Clone, PartialEq, Eq)]
+/// A user of the Redis port, and of the native protocol if it has a key.
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct User {
     /// The name for `AUTH`.
     pub name: String,
@@ -90,6 +91,10 @@ pub struct User {
     pub rights: Rights,
     /// The key prefixes that it may access. Without any, it may access all keys.
     pub prefixes: Vec<Bytes>,
+    /// The databases that it may access. All of them below feature level 9.
+    pub databases: Databases,
+    /// Its key for native clients. A users file has none, and neither has a cluster below feature level 9.
+    pub key: Option<UserKey>,
 }
 
 /// A user of the shared configuration.
@@ -270,6 +275,16 @@ impl User {
         self.hashes.iter().any(|hash| has_host_salt(hash))
     }
 
+    /// What the user may do.
+    pub fn grant(&self) -> Grant {
+        Grant::new(self.rights, self.databases, self.prefixes.clone())
+    }
+
+    /// Whether the record needs [`Feature::Grants`](crate::level::Feature::Grants).
+    pub fn needs_grants(&self) -> bool {
+        self.databases != Databases::ALL || self.key.is_some()
+    }
+
     /// A digest of all fields.
     pub fn fingerprint(&self) -> u64 {
         xxh3_64(&encode_whole(self))
@@ -287,7 +302,7 @@ impl UserEntry {
         // Up to release 0.6.0, such a hash had no salt, and only the user that the entry replaced shows its origin.
         let hashes = vec![hash.to_owned()];
         let own =
-            User { name: User::DEFAULT_NAME.to_owned(), hashes, rights: Rights::ALL, prefixes: Vec::new() };
+            User { name: User::DEFAULT_NAME.to_owned(), hashes, rights: Rights::ALL, ..User::default() };
         has_host_salt(hash) || self.replaces == Some(own.fingerprint())
     }
 }

@@ -10,7 +10,7 @@ use haystack_wire::keys::Rights;
 use haystack_wire::message::backup::{BackupRequest, Loss};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
-use haystack_wire::message::data::Kind;
+use haystack_wire::message::data::{Kind, Response};
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck, ReadVote};
 use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::roles::Suitability;
@@ -110,6 +110,13 @@ impl Group {
             (Role::Leader { .. }, _) => return self.replica.refuse(reply_to, id, Refusal::NotReady, sink),
         }
         let cx = &mut Context { now, replica: &mut self.replica, clock: &mut self.clock, sink };
+        if !reply_to.caller.principal.is_trusted()
+            && let RequestBody::Command(command) = &request.body
+            && let Err(refusal) =
+                self.owners.check(cx, &mut self.requests.proposals, reply_to.caller.principal, command)
+        {
+            return cx.refuse(reply_to, id, refusal);
+        }
         match &request.body {
             RequestBody::Command(query) if Kind::of(query) == Kind::Query => {
                 if BackupRequest::matches(query) {
@@ -209,6 +216,10 @@ impl Group {
     pub fn handle_response(&mut self, now: Instant, response: Outcome) {
         if let Outcome::Large(reply) = response {
             self.large.handle_reply(now, &reply);
+        } else if let Outcome::Response(response) = &response
+            && let Response::Owner(id, ownership) = **response
+        {
+            self.owners.handle_answer(id, ownership);
         } else if let Outcome::Response(response) = response
             && let Some(call) = self.resolver.handle_response(&self.replica, *response)
         {

@@ -271,8 +271,7 @@ mod tests {
     use super::*;
 
     fn read(id: u64, bytes: usize) -> Read {
-        let reply_to =
-            ReplyTo { handle: [1, 0], forwarded: false, downloads: false, received: Instant::ZERO };
+        let reply_to = ReplyTo { handle: [1, 0], ..ReplyTo::default() };
         Read { reply_to, id, target: Target::Get(Bytes::from(vec![b'k'; bytes])) }
     }
 

@@ -227,6 +227,10 @@ impl Requests {
                     self.on_command(cx, reply_to, id, &subscribe, || false);
                 }
             }
+            Ok(Query::Owner(asked)) => match cx.replica.store().and_then(|it| it.transaction_owner(asked)) {
+                Some(ownership) => cx.reply(reply_to, id, Response::Owner(asked, ownership).into()),
+                None => return cx.refuse(reply_to, id, Refusal::NotReady),
+            },
             Err(_) => return cx.refuse(reply_to, id, Refusal::Malformed),
         }
         Handled::Taken

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use haystack_wire::ids::{Epoch, SessionId};
 use haystack_wire::keys::Rights;
 use haystack_wire::message::PeerMessage;
+use haystack_wire::message::access::Caller;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{Command, Outcome, Refusal, Request, RequestBody, Write};
 use haystack_wire::message::plan::PlanId;
@@ -20,8 +21,13 @@ mod leases;
 mod read_rounds;
 mod splits;
 
-const ORIGIN: ReplyTo =
-    ReplyTo { handle: [7, 0], forwarded: false, downloads: false, received: Instant::ZERO };
+const ORIGIN: ReplyTo = ReplyTo {
+    handle: [7, 0],
+    forwarded: false,
+    downloads: false,
+    received: Instant::ZERO,
+    caller: Caller::TRUSTED,
+};
 
 struct Alone {
     group: Group,

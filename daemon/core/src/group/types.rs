@@ -7,6 +7,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, Slot};
 use haystack_wire::message::PeerMessage;
+use haystack_wire::message::access::Caller;
 use haystack_wire::message::broadcast::EntryKind;
 use haystack_wire::message::client::{Reply, Request};
 use haystack_wire::message::data::TransactionId;
@@ -30,6 +31,8 @@ pub struct ReplyTo {
     pub downloads: bool,
     /// When the request arrived.
     pub received: Instant,
+    /// The client.
+    pub caller: Caller,
 }
 
 /// An action or event that a group passes to its node.

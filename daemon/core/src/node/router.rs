@@ -11,6 +11,7 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::keys::Rights;
 use haystack_wire::level::{Feature, Level};
 use haystack_wire::link::LinkId;
+use haystack_wire::message::access::{Caller, Principal};
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RouteHint};
 use haystack_wire::message::data::Response;
@@ -44,12 +45,12 @@ impl Requester {
     /// A local group that calls another partition. The calling group's ID serves as the request ID.
     pub(super) const LOCAL: Self = Self::Client(LOCAL);
 
-    pub(super) const fn reply_to(self, received: Instant) -> ReplyTo {
+    pub(super) const fn reply_to(self, received: Instant, caller: Caller) -> ReplyTo {
         let (handle, forwarded) = match self {
             Self::Client(link) => ([link.0, 0], false),
             Self::Peer(link, token) => ([link.0, token.0], true),
         };
-        ReplyTo { handle, forwarded, downloads: false, received }
+        ReplyTo { handle, forwarded, downloads: false, received, caller }
     }
 
     const fn of(ReplyTo { handle: [link, token], forwarded, .. }: ReplyTo) -> Self {
@@ -90,6 +91,7 @@ impl Latencies {
                 | Response::Tracker(_)
                 | Response::Progress(_)
                 | Response::Held(_)
+                | Response::Owner(..)
                 | Response::Page { .. }
                 | Response::TypedPage { .. }
                 | Response::Census(_)
@@ -106,6 +108,11 @@ impl Latencies {
         };
         kind.note(now.saturating_since(to.received));
     }
+}
+
+/// Whether both ends of a link support a feature.
+fn supports(transport: &Transport, link: LinkId, feature: Feature) -> bool {
+    transport.endpoint().common_level(link).is_some_and(|level| Level::new(level).has(feature))
 }
 
 #[derive(Debug)]
@@ -223,7 +230,7 @@ impl Router {
         &mut self,
         cx: &mut Context<'_>,
         cluster: &Cluster,
-        from: Requester,
+        reply_to: ReplyTo,
         rights: Rights,
         request: &Request,
         leader: Option<NodeId>,
@@ -231,7 +238,7 @@ impl Router {
         let group = request.group;
         let leader =
             if cx.worker.group(group).is_some() { leader } else { self.guess_leader(cx, cluster, group) };
-        self.forward_to(cx, cluster, from, rights, request, leader);
+        self.forward_to(cx, cluster, reply_to, rights, request, leader);
     }
 
     /// Forwards a request towards `leader`, or refuses it.
@@ -241,11 +248,12 @@ impl Router {
         &mut self,
         cx: &mut Context<'_>,
         cluster: &Cluster,
-        from: Requester,
+        reply_to: ReplyTo,
         rights: Rights,
         request: &Request,
         leader: Option<NodeId>,
     ) {
+        let from = Requester::of(reply_to);
         let group = request.group;
         let peers = cluster.liveness(cx.now, cx.transport);
         let voters = || cx.worker.voters_of(group);
@@ -257,7 +265,7 @@ impl Router {
         };
         let sent = match next_hop {
             Some(_) if !is_permitted(rights, request) => Err(Refusal::Forbidden),
-            Some(to) => self.send_forward(cx, from, to, request),
+            Some(to) => self.send_forward(cx, from, reply_to.caller, to, request),
             None if leader.is_some() => Err(Refusal::NotLeader),
             None => Err(Refusal::NotReady),
         };
@@ -292,15 +300,25 @@ impl Router {
         &mut self,
         cx: &mut Context<'_>,
         from: Requester,
+        caller: Caller,
         to: NodeId,
         request: &Request,
     ) -> Result<(), Refusal> {
         let link = cx.transport.link_to(to).ok_or(Refusal::NotLeader)?;
+        // This depends on the link and not on the cluster's level, which the leader may learn first. The previous release
+        // records no owners, so it needs no caller, except that it must never serve a user.
+        let names_caller = !caller.principal.is_trusted() && supports(cx.transport, link, Feature::Grants);
+        if !names_caller && matches!(caller.principal, Principal::User(_)) {
+            return Err(Refusal::NotReady);
+        }
         let token = match from {
             Requester::Client(link) => ForwardToken(link.0),
             Requester::Peer(link, token) => self.relays.open(link, token),
         };
         let message = match cx.worker.vote_for(request.group, to) {
+            vote if names_caller => {
+                PeerMessage::ForwardFor { token, caller, vote, request: Box::new(request.clone()) }
+            }
             Some(vote) => PeerMessage::VotedForward { token, vote, request: request.clone() },
             None => PeerMessage::Forward { token, request: request.clone() },
         };
@@ -358,7 +376,11 @@ impl Router {
         reply: &Reply,
     ) -> bool {
         let Requester::Client(link) = Requester::of(to) else { return false };
-        if link == LOCAL || to.downloads || reply.outcome.without_reasons().is_some() {
+        if link == LOCAL
+            || to.downloads
+            || to.caller.database.is_some()
+            || reply.outcome.without_reasons().is_some()
+        {
             return false;
         }
         self.latencies.record(now, to, &reply.outcome);
@@ -370,7 +392,7 @@ impl Router {
         let (Requester::Client(link) | Requester::Peer(link, _)) = to;
         // The previous release would drop a reply that it cannot decode, also if it only passes that on.
         if let Some(older) = reply.outcome.without_reasons()
-            && !transport.endpoint().common_level(link).is_some_and(|it| Level::new(it).has(Feature::Reasons))
+            && !supports(transport, link, Feature::Reasons)
         {
             reply.outcome = older;
         }

@@ -19,6 +19,7 @@ use crate::directory::identity_file::IdentityRecord;
 use crate::directory::machine::DirectoryCommand;
 use probe::Probe;
 
+mod access;
 mod admin;
 mod batches;
 mod checkups;

@@ -16,7 +16,7 @@ use haystack_wire::codec::{Encode, Encoded, decode_whole, encode_whole};
 use haystack_wire::datagram::Versions;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, LinkEnd, NodeId};
-use haystack_wire::keys::{KeyRing, Rights, Role};
+use haystack_wire::keys::{KeyRing, Role};
 use haystack_wire::link::{
     DATAGRAM_MAX_BYTES, Endpoint, EndpointConfig, Limits, LinkEvent, LinkId, Remote, SendError, Transmit,
 };
@@ -25,12 +25,14 @@ use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::copies::{Inquiry, Reference};
 use haystack_wire::message::election::{GroupHeartbeat, LEADER_CHECKS_LIMIT, LeaderCheck};
 use haystack_wire::message::membership::Gossip;
+use haystack_wire::message::shared::UserEntry;
 use haystack_wire::rng::Rng;
 use haystack_wire::rope::SHARED_MIN;
 use haystack_wire::seal::SealError;
 use haystack_wire::sorted::{SortedMap, SortedSet};
 use haystack_wire::unlisted_variant;
 
+use super::accounts::{Access, Accounts, accounts_of};
 use crate::config::Config;
 use crate::faults::Injector;
 use crate::stats::Stats;
@@ -55,7 +57,7 @@ const HEARD_WITHIN: Duration = Duration::from_secs(1);
 pub(super) enum Incoming {
     Client {
         link: LinkId,
-        rights: Rights,
+        access: Access,
         bytes: Bytes,
     },
     Peer {
@@ -85,7 +87,8 @@ pub(super) struct Transport {
     endpoint: Endpoint,
     /// Each peer link's process, and its address when the link came up.
     peers: BTreeMap<LinkId, (NodeId, SocketAddr)>,
-    clients: BTreeMap<LinkId, Rights>,
+    clients: BTreeMap<LinkId, Access>,
+    accounts: Accounts,
     dialed: BTreeSet<SocketAddr>,
     /// The dialed addresses that have passed vetting, and get handshakes. The others get only vetting inquiries.
     vetted: BTreeSet<SocketAddr>,
@@ -120,6 +123,7 @@ impl Transport {
             endpoint: Endpoint::new(endpoint, now, rng),
             peers: BTreeMap::new(),
             clients: BTreeMap::new(),
+            accounts: Accounts::new(),
             dialed: BTreeSet::new(),
             vetted: BTreeSet::new(),
             heartbeats: SortedMap::new(),
@@ -158,12 +162,17 @@ impl Transport {
                 if let Some(&(from, _)) = self.peers.get(&link) {
                     return Some(Incoming::Peer { link, from, bytes });
                 }
-                let rights = self.clients.get(&link).copied();
-                self.stats.drop_no_link += u64::from(rights.is_none());
-                Some(Incoming::Client { link, rights: rights?, bytes })
+                let access = self.clients.get(&link).cloned();
+                self.stats.drop_no_link += u64::from(access.is_none());
+                Some(Incoming::Client { link, access: access?, bytes })
             }
             LinkEvent::Up { link, role: Role::Client(rights), .. } => {
-                self.clients.insert(link, rights);
+                self.clients.insert(link, Access::Shared(rights));
+                None
+            }
+            LinkEvent::Up { link, role: Role::User(key), .. } => {
+                // Without an account, the key was revoked after the handshake, which has ended the link.
+                self.clients.insert(link, Access::User(self.accounts.get(&key)?.clone()));
                 None
             }
             LinkEvent::Up { link, remote, role: Role::Peer, addr } => {
@@ -218,8 +227,27 @@ impl Transport {
         self.endpoint.append_transmit(now, buf)
     }
 
-    pub(super) fn set_keys(&mut self, now: Instant, keys: KeyRing) -> Result<(), SealError> {
-        self.endpoint.set_keys(now, keys)
+    pub(super) fn set_keys(&mut self, now: Instant, keys: &KeyRing) -> Result<(), SealError> {
+        self.endpoint.set_keys(now, keys.with_users(self.accounts.keys().copied()))
+    }
+
+    /// Accepts the keys of exactly these users, under the cluster keys in effect. A user whose grant has changed loses its
+    /// links too, so that it gets no reply to a waiting request that the old grant has allowed.
+    pub(super) fn set_users(&mut self, now: Instant, keys: &KeyRing, users: &[UserEntry]) {
+        let accounts = accounts_of(users);
+        for (link, _) in self.clients.extract_if(.., |_, access| !access.is_current(&accounts)) {
+            self.endpoint.close(now, link);
+        }
+        let has_other_keys = accounts.keys().ne(self.accounts.keys());
+        self.accounts = accounts;
+        if has_other_keys {
+            self.set_keys(now, keys).expect("the cluster keys stay the same");
+        }
+    }
+
+    /// What the client on a link may do.
+    pub(super) fn access_of(&self, link: LinkId) -> Option<&Access> {
+        self.clients.get(&link)
     }
 
     /// Sets the addresses to dial. Connects to those in `vetted`, and disconnects from those that are no longer in it.

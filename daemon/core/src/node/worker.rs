@@ -63,7 +63,7 @@ use slog::Logger;
 use crate::config::Config;
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine};
 use crate::faults::Injector;
-use crate::group::{Group, Handled, Headroom, Heard, Out, ReplyTo, Sink};
+use crate::group::{Group, Handled, Headroom, Heard, Out, ReplyTo, Sink, is_opening, with_owner};
 use crate::stats::Stats;
 use crate::storage::Journal;
 use allowances::Allowances;
@@ -202,6 +202,17 @@ impl Worker {
             && matches!(decode_whole(query, "query"), Ok(Query::Census { .. }))
         {
             return self.refuse(to, request, Refusal::Malformed);
+        }
+        let opening;
+        let mut request = request;
+        if let RequestBody::Command(command) = &request.body
+            && is_opening(command)
+        {
+            opening = match with_owner(command, to.caller.principal, self.mode.level) {
+                Ok(command) => Request { body: RequestBody::Command(command), ..*request },
+                Err(refusal) => return self.refuse(to, request, refusal),
+            };
+            request = &opening;
         }
         self.load.count(now, &to, request);
         if kind == Some(Kind::Query)

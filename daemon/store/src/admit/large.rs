@@ -74,10 +74,12 @@ impl Admitter<'_> {
         let admission = Admission { growth: command.len() as u64 + RECORD_OVERHEAD, ..Admission::default() };
         let is_needed = match LargeCall::of(command).ok_or(Refusal::Malformed)? {
             // No slice would be admitted for an invalid range, so its record would never be removed.
-            LargeCall::Open { slots, .. } if slots.iter().any(|slots| slots.first > slots.last) => {
+            LargeCall::Open { slots, .. } | LargeCall::OpenAs { slots, .. }
+                if slots.iter().any(|slots| slots.first > slots.last) =>
+            {
                 return Err(Refusal::Malformed);
             }
-            LargeCall::Open { primary, .. } => {
+            LargeCall::Open { primary, .. } | LargeCall::OpenAs { primary, .. } => {
                 rows.owned(primary).and(check_room(RECORDS_MAX)).map(|()| true)?
             }
             LargeCall::Renew { id } => rows.owned(id.primary).map(|_| false)?,

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, SessionId, Slot, Version};
+use haystack_wire::message::access::Principal;
 use haystack_wire::message::client::{
     BorrowedWrite, Command, Effect, Outcome, Refusal, SESSION_WINDOW, VALUE_LIMIT,
 };
@@ -63,7 +64,8 @@ impl Store {
         }
         Some(match decode_whole(&Bytes::copy_from_slice(body), "command").ok()? {
             Command::Write { .. } => return None,
-            Command::OpenSession => self.open(index),
+            Command::OpenSession => self.open(index, None),
+            Command::OpenSessionAs(owner) => self.open(index, Some(owner)),
             Command::Resolve { session, seq, key }
                 if self.large_commits().is_applying(&key, session, seq) =>
             {
@@ -79,10 +81,10 @@ impl Store {
         })
     }
 
-    fn open(&mut self, index: LogIndex) -> Outcome {
+    pub(super) fn open(&mut self, index: LogIndex, owner: Option<Principal>) -> Outcome {
         // A log position is never used twice, so an ended session cannot be opened again and repeat its writes.
         let session = SessionId { group: self.keys.rows.group, index };
-        self.sessions.insert(session, Session::new(index));
+        self.sessions.insert(session, Session::new(index, owner));
         self.keys.rows.stats.sessions_opened += 1;
         Outcome::Opened { session }
     }

@@ -38,7 +38,7 @@ impl Store {
             }
             LargeCall::Stage { id, parts, .. } => return self.keys.stage(*id, parts),
             LargeCall::Slice { share, .. } | LargeCall::HidingSlice { share, .. } => share.slots.first,
-            LargeCall::Open { primary, .. } => *primary,
+            LargeCall::Open { primary, .. } | LargeCall::OpenAs { primary, .. } => *primary,
             LargeCall::Renew { id }
             | LargeCall::Abort { id }
             | LargeCall::Report { id, .. }
@@ -47,9 +47,10 @@ impl Store {
         if let Err(refusal) = self.keys.rows.owned(primary) {
             return self.keys.rows.refuse_slot(refusal);
         }
+        self.keep_owner(&call);
         let commits = self.keys.large_commits();
         match call {
-            LargeCall::Open { slots, .. } => {
+            LargeCall::Open { slots, .. } | LargeCall::OpenAs { slots, .. } => {
                 // The entry's position makes the ID unique, and a repeated `Open` only starts another, empty commit.
                 let session =
                     SessionId { group: self.keys.rows.group, index: self.keys.rows.current_version().index };

@@ -63,7 +63,7 @@ impl Model {
 
     fn apply(&mut self, at: u64, command: &Command) -> Outcome {
         match command {
-            Command::OpenSession => {
+            Command::OpenSession | Command::OpenSessionAs(_) => {
                 let session = SessionId { group: self.group, index: LogIndex(at) };
                 self.sessions.insert(session, ModelSession { ack_below: 1, ..ModelSession::default() });
                 Outcome::Opened { session }

@@ -268,3 +268,25 @@ fn checkpoint_keeps_old_values_only_for_keys_that_it_has_yet_to_write() {
     log.store.end_checkpoint();
     assert!(log.store.take_discarded().is_some(), "the rest is freed incrementally");
 }
+
+#[test]
+fn the_owner_of_a_session_survives_a_snapshot_and_a_split_and_counts_in_the_digest() {
+    use haystack_wire::keys::UserKey;
+    use haystack_wire::message::access::{Ownership, Principal};
+
+    let owners = [Principal::TRUSTED, Principal::User(UserKey([1; 8])), Principal::User(UserKey([2; 8]))];
+    let digests = owners.map(|owner| {
+        let mut log = log();
+        log.apply(&Command::OpenSessionAs(owner));
+        log.apply(&write(1, 1, 1, put(&bytes("k"), "v")));
+        let frozen = log.store.freeze(LogIndex(log.next));
+        let mut copy = restore(&log.store, frozen, &pull(&log.store, frozen, &mut Rng::from_u64(0))).unwrap();
+        let half = copy.divide(LogIndex(log.next), Slot(100), GroupId(GROUP.0 + 1)).unwrap();
+        for store in [copy, half] {
+            let expected = [Ownership::Unrecorded, Ownership::Owner(owner)].map(Some);
+            assert_eq!([0, 1].map(|index| store.session_owner(id(index))), expected);
+        }
+        frozen.digest
+    });
+    assert!(digests[0] != digests[1] && digests[1] != digests[2]);
+}

@@ -131,6 +131,7 @@ impl GroupState {
             | Query::ListTyped { .. }
             | Query::ListFlushable { .. }
             | Query::ChangesTyped { .. }
+            | Query::Owner(_)
             | Query::Census { .. } => Err(Refusal::Malformed),
             Query::Watch { .. } => Ok(Response::Changes { next: at, events: Vec::new() }.into()),
         }

@@ -326,7 +326,7 @@ impl Model {
     fn command(&mut self, index: u64, body: &Bytes) -> Outcome {
         match decode_whole::<Command>(body, "command") {
             Err(_) => Outcome::Refused(Refusal::Malformed),
-            Ok(Command::OpenSession) => {
+            Ok(Command::OpenSession | Command::OpenSessionAs(_)) => {
                 let session = SessionId { group: self.group, index: LogIndex(index) };
                 self.sessions.insert(session, Session { ack_below: 1, replies: BTreeMap::new() });
                 Outcome::Opened { session }

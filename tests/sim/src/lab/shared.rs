@@ -32,7 +32,7 @@ pub(super) fn set_password(name: &str, old: &SharedConfig, password: u32) -> Cha
         name: name.to_owned(),
         hashes: vec![password.to_string()],
         rights: Rights::ALL,
-        prefixes: Vec::new(),
+        ..User::default()
     };
     Change::User {
         name: name.to_owned(),

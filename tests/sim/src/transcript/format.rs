@@ -174,6 +174,9 @@ fn message(payload: &[u8], between_daemons: bool, names: &Names) -> Vec<Line> {
         Some(PeerMessage::Forward { request, .. } | PeerMessage::VotedForward { request, .. }) => {
             one(Topic::Clients, None, format!("Forward {}", request.id))
         }
+        Some(PeerMessage::ForwardFor { request, .. }) => {
+            one(Topic::Clients, None, format!("Forward {}", request.id))
+        }
         Some(PeerMessage::Forwarded { reply, .. }) => {
             one(Topic::Clients, None, format!("Forwarded {}", reply.id))
         }

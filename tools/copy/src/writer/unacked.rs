@@ -101,7 +101,7 @@ impl Unacked {
             let query = range.typed_query(UNACKED_PREFIX.into(), PAGE_BYTES, false);
             let page = match range.read(ask(connection, Request::Query(query))) {
                 // There are no deliveries below feature level 4, and a key without the right to read may still write.
-                Err(Error::Refused(Refusal::Malformed | Refusal::Forbidden)) => break,
+                Err(Error::Refused(Refusal::Malformed | Refusal::Forbidden | Refusal::Denied(_))) => break,
                 page => page?,
             };
             // A string with such a name is a user's, from before the prefix was reserved.

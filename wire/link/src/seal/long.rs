@@ -250,7 +250,9 @@ impl LongSealer {
         if !complete(header.kind, &parameters) {
             return Err(DecodeError::Invalid("set of parameters").into());
         }
-        Ok(OpenedLong { header, parameters })
+        // The key says which user a client is. Links are found by their role, so no user can resume another's.
+        let user = key.map(|key| key.role).filter(|role| matches!(role, Role::User(_)));
+        Ok(OpenedLong { header: LongHeader { role: user.unwrap_or(header.role), ..header }, parameters })
     }
 
     /// Whether this key authorizes the sender's claimed role. Daemons reply with the client's key, so that key must not
@@ -264,9 +266,11 @@ impl LongSealer {
                 (matches!(header.kind, LongKind::Hello | LongKind::Confirm), header.role)
             }
             (Role::Client(_), Role::Peer) => (answer, self.role),
-            (Role::Client(_), Role::Client(_)) => (false, self.role),
+            (Role::Client(_), Role::Client(_)) | (Role::User(_), _) | (_, Role::User(_)) => {
+                (false, self.role)
+            }
         };
-        allowed && key.is_none_or(|key| key.role == key_role)
+        allowed && key.is_none_or(|key| key.role.claimed() == key_role)
     }
 }
 

@@ -126,6 +126,7 @@ tagged!(Refusal {
     12 => Collection,
     13 => RestoreEnded,
     14 => Declined(reason: Plain),
+    15 => Denied(denial: Boxed),
 });
 
 tagged!(Decline { 1 => Watched, 2 => Unacked, 3 => Guard, 4 => Contended, 5 => Predecessors, 6 => BlindWrite });

@@ -50,7 +50,7 @@ impl Kind {
     pub const fn of(bytes: &[u8]) -> Self {
         match bytes {
             [16..32 | 64, ..] => Self::Call,
-            [32..64 | 65, ..] => Self::Query,
+            [32..64 | 65 | 66, ..] => Self::Query,
             _ => Self::Command,
         }
     }
@@ -177,6 +177,12 @@ impl Decision {
 }
 
 impl Call {
+    /// The session of an encoded [`Call::Execute`], [`Call::Flush`] or [`Call::Add`], without decoding the rest of the call.
+    pub fn leading_session(encoded: &[u8]) -> Option<SessionId> {
+        let [16 | 27 | 28, fields @ ..] = encoded else { return None };
+        SessionId::decode(&mut Reader::new(fields)).ok()
+    }
+
     /// The first key of an encoded [`Call::Execute`] or [`Call::Add`], without decoding or validating the rest of the call.
     pub fn first_key(encoded: &[u8]) -> Option<&[u8]> {
         let [16 | 28, fields @ ..] = encoded else { return None };
@@ -221,6 +227,7 @@ tagged!(Query {
     49 => Census { slot: Plain },
     50 => ChangesTyped { slots: Plain, history: Plain, pattern: Plain, from: Plain },
     65 => ListFlushable { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount },
+    66 => Owner(id: Plain),
 });
 
 tagged!(Response {
@@ -245,6 +252,7 @@ tagged!(Response {
     19 => Progress(is_active: Flag),
     20 => Held(since: Plain),
     21 => Ended,
+    22 => Owner(id: Plain, ownership: Plain),
 });
 
 tagged!(Test {

@@ -7,8 +7,10 @@ use super::{
     SETTINGS_LIMIT, SharedConfig, SharedMessage, USER_NAME_LIMIT, User, UserEntry,
 };
 use crate::codec::{Decode, DecodeError, Encode, Reader};
+use crate::grant::Databases;
 use crate::keys::{KEY_BYTES, KeyId, Rights};
 use crate::message::MESSAGE_LIMIT;
+use crate::message::access::Access;
 use crate::message::admin::NAMED_NUMBER;
 use crate::message::directory::NAME_LIMIT;
 use crate::message::format::{
@@ -26,6 +28,11 @@ const USER_MIN: usize = 4;
 const USERS: Many<Plain> = Many::of(MESSAGE_LIMIT, USER_MIN, Plain);
 pub(in crate::message) const NAMED_SETTINGS: Many<Pair<Text, Amount>> =
     Many::of(SETTINGS_LIMIT, 2, NAMED_NUMBER);
+const HASHES: Many<Text> = Many::of(2, 1, Text(SECRET_LIMIT));
+const PREFIXES: Many<Blob> = Many::of(MESSAGE_LIMIT, 1, Blob(KEY_LIMIT));
+/// The bit beside a user's rights which says that its databases and its key follow the prefixes. The previous release rejects
+/// it, and so never takes a confined user for one with all databases.
+const HAS_GRANTS: u8 = 8;
 const KEY_IDS: Many<Raw> = Many::of(2, size_of::<KeyId>(), Raw);
 
 /// The fixed-width encoding of the types of key files.
@@ -40,21 +47,6 @@ impl Format<KeyId> for Raw {
     }
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<KeyId, DecodeError> {
         reader.array(field).map(u32::from_be_bytes).map(KeyId)
-    }
-}
-
-impl Format<Rights> for Raw {
-    fn len(&self, _: &Rights) -> usize {
-        1
-    }
-    fn put<B: BufMut>(&self, value: &Rights, out: &mut B) {
-        out.put_u8(value.bits());
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Rights, DecodeError> {
-        let bits = reader.u8(field)?;
-        Some(Rights::from_bits(bits))
-            .filter(|rights| rights.bits() == bits)
-            .ok_or(DecodeError::Invalid(field))
     }
 }
 
@@ -103,6 +95,36 @@ impl Decode for SharedConfig {
     }
 }
 
+impl Encode for User {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        Text(USER_NAME_LIMIT).put(&self.name, out);
+        HASHES.put(&self.hashes, out);
+        out.put_u8(self.rights.bits() | if self.needs_grants() { HAS_GRANTS } else { 0 });
+        PREFIXES.put(&self.prefixes, out);
+        if self.needs_grants() {
+            Access.put(&self.databases, out);
+            Maybe(Access).put(&self.key, out);
+        }
+    }
+}
+
+impl Decode for User {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let name = Text(USER_NAME_LIMIT).get(reader, "User.name")?;
+        let hashes = HASHES.get(reader, "User.hashes")?;
+        let bits = reader.u8("User.rights")?;
+        let prefixes = PREFIXES.get(reader, "User.prefixes")?;
+        let rights = Rights::from_bits(bits);
+        let mut user = Self { name, hashes, rights, prefixes, databases: Databases::ALL, key: None };
+        if bits & HAS_GRANTS != 0 {
+            user.databases = Access.get(reader, "User.databases")?;
+            user.key = Maybe(Access).get(reader, "User.key")?;
+        }
+        let expected = rights.bits() | if user.needs_grants() { HAS_GRANTS } else { 0 };
+        if bits == expected { Ok(user) } else { Err(DecodeError::Invalid("User.rights")) }
+    }
+}
+
 extensible!(Extension {
     1 => cluster: Maybe(Plain),
     2 => settings: NAMED_SETTINGS,
@@ -110,12 +132,6 @@ extensible!(Extension {
     4 => caches: Maybe(Plain),
     5 => cache_seed: Maybe(Fixed),
     6 => preferred_zones: ZONES,
-});
-record!(User {
-    name: Text(USER_NAME_LIMIT),
-    hashes: Many::of(2, 1, Text(SECRET_LIMIT)),
-    rights: Raw,
-    prefixes: Many::of(MESSAGE_LIMIT, 1, Blob(KEY_LIMIT)),
 });
 record!(UserEntry { user: Plain, replaces: Maybe(Fixed) });
 record!(Ring {

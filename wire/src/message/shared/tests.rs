@@ -3,7 +3,7 @@ use crate::keys::new_cluster_key;
 
 fn user(name: &str, hashes: &[&str]) -> User {
     let hashes = hashes.iter().map(|hash| (*hash).to_owned()).collect();
-    User { name: name.to_owned(), hashes, rights: Rights::ALL, prefixes: Vec::new() }
+    User { name: name.to_owned(), hashes, rights: Rights::ALL, ..User::default() }
 }
 
 fn text(keys: &[u8]) -> String {

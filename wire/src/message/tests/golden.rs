@@ -574,12 +574,13 @@ fn outcomes_with_reasons_have_their_own_bytes_and_those_of_level_8() {
         (Outcome::Refused(Refusal::Collection), "08 0c", "08 08"),
         (Outcome::Refused(Refusal::RestoreEnded), "08 0d", "08 08"),
         (Outcome::Refused(Refusal::Declined(Decline::Guard)), "08 0e 03", "08 08"),
+        (Outcome::Refused(crate::grant::Denial::Session.into()), "08 0f 05", "08 08"),
         (Response::Tracker(3).into(), "0a 12 03", "0a 0c 03"),
         (Response::Progress(true).into(), "0a 13 01", "0a 0c 01"),
         (Response::Ended.into(), "0a 15", "0a 08"),
     ];
-    let refusals = samples[..3].iter().map(|(outcome, own, _)| (outcome.clone(), *own));
-    has_all_kinds(&Vec::from_iter(outcomes().into_iter().skip(10).chain(refusals)), 1, 14);
+    let refusals = samples[..4].iter().map(|(outcome, own, _)| (outcome.clone(), *own));
+    has_all_kinds(&Vec::from_iter(outcomes().into_iter().skip(10).chain(refusals)), 1, 15);
     for (outcome, own, older) in samples {
         check(&[(outcome.without_reasons().unwrap(), older), (outcome, own)]);
     }
@@ -597,5 +598,5 @@ fn server_messages_match_golden_bytes() {
 fn peer_messages_match_golden_bytes() {
     let samples = borrowed(all_peers());
     check(&samples);
-    has_all_kinds(&samples, 0, 47);
+    has_all_kinds(&samples, 0, 48);
 }

@@ -1,6 +1,5 @@
 //! Describes the admin requests that change the cluster, for the audit trail (docs/security.md#audit-trail).
 
-use haystack_wire::keys::Role;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::AdminRequest;
@@ -16,11 +15,10 @@ use super::cluster::Cluster;
 use super::coordinator::Request;
 use crate::node::transport::Transport;
 
-/// The action of the native client on `link`. Keys have no names, so the actor is known only by its rights.
+/// The action of the native client on `link`.
 pub(super) fn of_client(transport: &Transport, link: LinkId, description: &str) -> Option<Action> {
     let remote = transport.endpoint().remote(link)?;
-    let Role::Client(rights) = remote.role else { return None };
-    Some(Action::new(format!("key {}", rights.to_words()), remote.addr, description))
+    Some(Action::new(transport.access_of(link)?.actor(), remote.addr, description))
 }
 
 /// What a request does, in the terms of `haystackctl`. `None` if it changes nothing, or is part of a scheduled backup.
@@ -128,8 +126,11 @@ fn of_settings(old: Option<&Settings>, new: &Settings) -> String {
 /// The hashes stay out, since a reader of the log could try passwords against them.
 fn of_user(name: &str, old: Option<&UserEntry>, new: Option<&UserEntry>) -> String {
     let Some(UserEntry { user, replaces }) = new else { return format!("user reset {name}") };
+    let has_other_key = old.and_then(|old| old.user.key) != user.key;
     let verb = match old.map(|old| &old.user.hashes) {
         _ if user.hashes.is_empty() => return format!("user remove {name}"),
+        _ if has_other_key && user.key.is_some() => "key",
+        _ if has_other_key => "revoke --key",
         None if replaces.is_some() => "change",
         None => "add",
         Some(old) if old.is_empty() => "add",
@@ -138,5 +139,5 @@ fn of_user(name: &str, old: Option<&UserEntry>, new: Option<&UserEntry>) -> Stri
         Some(_) => "rights",
     };
     let counts = format!("passwords: {}, prefixes: {}", user.hashes.len(), user.prefixes.len());
-    format!("user {verb} {name} (rights: {}, {counts})", user.rights.to_words())
+    format!("user {verb} {name} (rights: {}, {counts})", user.grant().to_words())
 }

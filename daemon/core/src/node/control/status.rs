@@ -8,7 +8,6 @@ use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::history::{CLOCK_COUNTER, MAJORITY_CLOCK_COUNTER};
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
-use haystack_wire::keys::Role;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{
     AdminReply, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
@@ -52,8 +51,7 @@ impl StatusReply {
         for (link, id) in self.requests {
             let mut details = Box::new(self.details.clone());
             // Any client may ask for the status, but only a reader may see the names of keys.
-            let role = transport.endpoint().remote(link).map(|remote| remote.role);
-            if !matches!(role, Some(Role::Client(rights)) if rights.read) {
+            if !transport.access_of(link).is_some_and(|access| access.cluster_rights().read) {
                 details.omit_key_names();
             }
             transport.reply_to_client(link, &ServerMessage::Details(details));

@@ -71,7 +71,7 @@ fn flooded(datagram: usize, message: &Bytes) -> Stats {
         let node = sim.nodes[0].as_mut().unwrap();
         for _ in 0..500 {
             node.handle_datagram(sim.now, addr(ADMIN), &mut vec![0; datagram]);
-            node.on_client_bytes(sim.now, LinkId(u64::MAX), Rights::ALL, message);
+            node.on_client_bytes(sim.now, LinkId(u64::MAX), &Access::Shared(Rights::ALL), message);
         }
     }
     sim.node(0).stats()
@@ -94,7 +94,7 @@ fn query_flood_is_limited_without_blocking_admin_changes_or_other_datagrams() {
     let is_taken = |node: &mut Node, request| {
         let before = node.stats().drop_excess;
         let message = ClientMessage::Admin { id: 7, request };
-        node.on_client_bytes(now, LinkId(u64::MAX), Rights::ALL, &encode_whole(&message));
+        node.on_client_bytes(now, LinkId(u64::MAX), &Access::Shared(Rights::ALL), &encode_whole(&message));
         node.stats().drop_excess == before
     };
     assert_eq!((0..1000).filter(|_| is_taken(node, AdminRequest::Status)).count(), QUERIES);

@@ -30,7 +30,7 @@ impl NodeSim {
             let now = self.now;
             let body = RequestBody::Command(RequestBody::command(&Command::OpenSession));
             let request = Request { id: 1, group: GROUP, history: HistoryId(0), body };
-            let origin = Requester::Client(LinkId(0));
+            let origin = Requester::Client(LinkId(0)).reply_to(now, Caller::TRUSTED);
             self.nodes[at].as_mut().unwrap().on_request(now, origin, Rights::ALL, &request);
             self.pass(Duration::from_millis(300));
         }

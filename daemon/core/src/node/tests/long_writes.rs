@@ -40,7 +40,12 @@ impl Fixture {
         let request =
             Request { id: 1, group: GROUP, history: HistoryId(0), body: RequestBody::Command(body) };
         let leader = self.sim.nodes[self.leader].as_mut().unwrap();
-        leader.on_request(self.sim.now, Requester::Client(LinkId(u64::MAX)), Rights::ALL, &request);
+        leader.on_request(
+            self.sim.now,
+            Requester::Client(LinkId(u64::MAX)).reply_to(self.sim.now, Caller::TRUSTED),
+            Rights::ALL,
+            &request,
+        );
         self.group().broadcast().len() > before
     }
 

@@ -54,7 +54,7 @@ impl Fixture {
         let mut submit = |command| {
             let index = leader.worker.group(group).unwrap().broadcast().len();
             let body = RequestBody::Command(RequestBody::command(&command));
-            let origin = Requester::Client(LinkId(u64::MAX));
+            let origin = Requester::Client(LinkId(u64::MAX)).reply_to(now, Caller::TRUSTED);
             leader.on_request(
                 now,
                 origin,
@@ -155,7 +155,7 @@ fn forbidden_write_takes_no_room_among_the_delayed_writes() {
     for write in [false, true] {
         leader.on_request(
             sim.now,
-            Requester::Client(LinkId(u64::MAX)),
+            Requester::Client(LinkId(u64::MAX)).reply_to(sim.now, Caller::TRUSTED),
             Rights { write, ..Rights::ALL },
             &request,
         );

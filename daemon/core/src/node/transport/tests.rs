@@ -1,6 +1,7 @@
 use std::assert_matches;
 
 use haystack_wire::ids::{Ballot, Boot, LogIndex, ViewId};
+use haystack_wire::keys::Rights;
 use haystack_wire::message::election::{HEARTBEAT_MAX, Heartbeat, HeartbeatAck, HeartbeatBody};
 use haystack_wire::message::membership::{Beacon, GossipBody};
 use haystack_wire::sorted::SortedSet;

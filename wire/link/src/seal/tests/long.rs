@@ -165,7 +165,7 @@ fn long_datagram_is_accepted_only_if_its_key_and_kind_match_the_roles() {
                         (Role::Client(_), Role::Peer) => {
                             key_role == receiver_role && [LongKind::Retry, LongKind::Welcome].contains(&kind)
                         }
-                        (Role::Client(_), Role::Client(_)) => false,
+                        _ => false,
                     };
                     let expected = if allowed { Ok(()) } else { Err(DropReason::Role) };
                     let case =

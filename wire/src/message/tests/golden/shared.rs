@@ -1,7 +1,12 @@
 //! Golden samples of the shared configuration.
 
 use super::*;
-use crate::keys::{KeyId, Rights};
+use crate::database::Database;
+use crate::grant::Denial;
+use crate::keys::{KeyId, Rights, UserKey};
+use crate::message::access::{Caller, Ownership, Principal};
+use crate::message::data::{Query, Response, TransactionId};
+use crate::message::large::LargeCall;
 use crate::message::ledger::Ledger;
 use crate::message::plan::Settings;
 use crate::message::shared::{
@@ -19,6 +24,7 @@ fn user() -> User {
         hashes,
         rights: Rights::from_bits(3),
         prefixes: vec![Bytes::from_static(b"p")],
+        ..User::default()
     }
 }
 
@@ -41,11 +47,16 @@ fn config() -> SharedConfig {
 pub(super) fn peers() -> Vec<(PeerMessage, String)> {
     let holding = Holding { cluster: None, version: 77, stored: 9, keys: vec![KeyId(7)] };
     let shared = |message| PeerMessage::Shared(Box::new(message));
+    let caller = Caller { principal: Principal::Shared(Rights::from_bits(3)), database: Database::new(5) };
+    let body = RequestBody::Get { key: "k".into(), stale: false };
+    let request = Box::new(Request { id: 77, group: GROUP, history: HistoryId(0), body });
+    let forward = PeerMessage::ForwardFor { token: ForwardToken(1), caller, vote: None, request };
     vec![
         (shared(SharedMessage::Holding(holding)), "27 01 00 404d 09 01 00000007".to_owned()),
         (shared(SharedMessage::Pull), "27 02".to_owned()),
         (shared(SharedMessage::Copy(config().into())), format!("27 03 {CONFIG}")),
         (PeerMessage::Configure { mark: 77, change: Box::new(Change::Confirm) }, "28 404d 06".to_owned()),
+        (forward, "30 00*7 01 01 03 01 05 00 404d 05 00 02 01 6b 00".to_owned()),
     ]
 }
 
@@ -91,4 +102,30 @@ fn changes_and_readings_match_golden_bytes() {
         ServerMessage::Config { id: 77, reading },
         format!("06 404d {CONFIG} 01 01 {USER} 00 00"),
     )]));
+}
+
+#[test]
+fn grants_and_owners_match_golden_bytes() {
+    let key = UserKey([7; 8]);
+    let confined = User { databases: "0,9".parse().unwrap(), key: Some(key), ..user() };
+    check(&[(confined, "01 75 02 01 61 01 62 0b 01 01 70 0201 01 07*8")]);
+    let owner = Principal::User(key);
+    check(&[
+        (Command::OpenSessionAs(owner), "07 02 07*8"),
+        (Command::OpenSessionAs(Principal::TRUSTED), "07 01 07"),
+    ]);
+    check(&[(LargeCall::OpenAs { owner, primary: Slot(2), slots: Vec::new() }, "0a 02 07*8 0002 00")]);
+    let id = TransactionId { session: SESSION, seq: 1, primary: Slot(2) };
+    check(&[(Query::Owner(id), "42 05 40c8 01 0002")]);
+    check(&[(Response::Owner(id, Ownership::Absent), "16 05 40c8 01 0002 03")]);
+    check(&[(Ownership::Owner(owner), "01 02 07*8"), (Ownership::Unrecorded, "02")]);
+    let denials = [
+        (Denial::Rights(Rights::ALL), "01 07"),
+        (Denial::Database(Database::new(5).unwrap()), "02 05"),
+        (Denial::Prefix("p".into()), "03 01 70"),
+        (Denial::AllKeys, "04"),
+        (Denial::Session, "05"),
+    ];
+    check(&denials);
+    has_all_kinds(&denials, 0, 5);
 }

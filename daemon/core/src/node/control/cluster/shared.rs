@@ -15,7 +15,7 @@
 //! # Starts and outages
 //!
 //! Every node stores its copy in its state directory, also in memory mode, so logins need no majority. A starting daemon
-//! accepts no Redis connection until it has heard from a majority of the directory, or has waited 3 s for that. It also
+//! accepts no Redis connection and no user's key until it has heard from a majority of the directory, or has waited 3 s for that. It also
 //! first fetches the newest version that any peer has announced. A node that was only cut off gets that version within two
 //! round trips of regaining a link, and then closes the connections whose password was revoked.
 //!
@@ -162,11 +162,10 @@ impl SharedCopy {
     /// Puts the shared configuration and the host's own into effect.
     fn apply(&mut self, cx: &mut Context<'_>) {
         let keys = self.shared.keys_over(&self.file_keys);
-        if keys.cluster_keys().ne(self.keys.cluster_keys())
-            && cx.transport.set_keys(cx.now, keys.clone()).is_ok()
-        {
+        if keys.cluster_keys().ne(self.keys.cluster_keys()) && cx.transport.set_keys(cx.now, &keys).is_ok() {
             self.keys = keys;
         }
+        self.admit_users(cx);
         self.holding.version = self.shared.version;
         self.holding.keys = self.keys.cluster_keys().collect();
         let limit = self.shared.memory_limit.unwrap_or(self.own_limit);
@@ -185,6 +184,11 @@ impl SharedCopy {
             .into_iter()
             .filter_map(|(concern, amount)| Some(Finding { concern, amount: amount? }))
             .collect();
+    }
+
+    /// Accepts the users' keys, but only once the node knows the revocations that it may have missed.
+    fn admit_users(&self, cx: &mut Context<'_>) {
+        cx.transport.set_users(cx.now, &self.keys, if self.is_informed { &self.shared.users } else { &[] });
     }
 
     /// The version that a peer of this cluster holds.
@@ -334,6 +338,7 @@ impl Cluster {
             && !is_behind
         {
             self.shared.is_informed = true;
+            self.shared.admit_users(cx);
             self.events.emit(Event::Configured);
         }
         let is_current = self.shared.is_informed && !is_behind;

@@ -48,7 +48,7 @@ fn new_watches_are_delayed_by_pending_subscriptions_but_not_by_other_pending_ent
     let pattern = Pattern::Key("key".into());
     let watch = Query::Watch { slots: SLOTS, history, pattern, from: None, wait_ms: 0 };
     let request = Request { id: 1, group: GROUP, history, body: RequestBody::Command(encode_whole(&watch)) };
-    let to = ReplyTo { handle: [7, 0], forwarded: false, downloads: false, received: now };
+    let to = ReplyTo { handle: [7, 0], received: now, ..ReplyTo::default() };
     for _ in 0..WATCHERS_MAX / 10 * 9 {
         assert!(!worker.watch_awaits_split(now, &request));
         worker.handle_request(now, to, Rights::ALL, &request);
@@ -75,7 +75,7 @@ fn measurements_outlast_a_short_loss_of_leadership() {
     let (mut worker, mut now) = leader();
     let body = RequestBody::Get { key: "key".into(), stale: false };
     let request = Request { id: 1, group: GROUP, history: HistoryId(0), body };
-    let from = ReplyTo { handle: [1, 0], forwarded: false, downloads: false, received: now };
+    let from = ReplyTo { handle: [1, 0], received: now, ..ReplyTo::default() };
     (0..1000).for_each(|_| worker.load.count(now, &from, &request));
     let view = first_view(GROUP, vec![NodeId([1; 16]), NodeId([2; 16])], Some(SLOTS));
     let limits = worker.config.store_limits();
