@@ -1,26 +1,48 @@
 //! Which keys a user's commands and scripts may use.
 
-use bytes::Bytes;
-use haystack_wire::database::reserved_prefix;
+use haystack_wire::database::{Database, reserved_prefix};
+use haystack_wire::grant::{Denial, Grant};
 use haystack_wire::message::client::KEY_LIMIT;
 
 use crate::context::Context;
 use crate::protocol::{Limit, Reply, echoed};
 
-/// Checks a key's name as a client gives it. A user's prefixes apply in every database.
+/// The most bytes of a key's name in a database.
+pub(crate) const fn name_limit(database: Database) -> usize {
+    KEY_LIMIT - database.prefix().len()
+}
+
+/// Checks a key's name as a client gives it, in the context's database.
 #[inline]
-pub fn check_key(user: &str, prefixes: &[Bytes], context: Context, name: &[u8]) -> Result<(), Reply> {
-    let limit = KEY_LIMIT - context.database.prefix().len();
+pub fn check_key(user: &str, grant: &Grant, context: Context, name: &[u8]) -> Result<(), Reply> {
+    let limit = name_limit(context.database);
     if name.len() > limit {
-        Err(Limit::NameSize.error(format!("ERR the key has {} bytes; the maximum is {limit}", name.len())))
-    } else if let Some(reserved) = reserved_prefix(name) {
-        Err(Limit::ReservedKey.error(format!("NOPERM keys that begin with {reserved} are reserved")))
-    } else if !prefixes.iter().any(|prefix| prefix.is_empty() || name.starts_with(prefix)) {
-        Err(Reply::error(format!(
+        return Err(
+            Limit::NameSize.error(format!("ERR the key has {} bytes; the maximum is {limit}", name.len()))
+        );
+    }
+    grant.check_name(context.database, name).map_err(|denial| refusal(user, name, &denial))
+}
+
+#[cold]
+fn refusal(user: &str, name: &[u8], denial: &Denial) -> Reply {
+    match (reserved_prefix(name), denial) {
+        (Some(reserved), _) => {
+            Limit::ReservedKey.error(format!("NOPERM keys that begin with {reserved} are reserved"))
+        }
+        (None, Denial::Database(database)) => no_database(*database),
+        (None, _) => Reply::error(format!(
             "NOPERM User {user} has no permissions to access the '{}' key",
             echoed(name)
-        )))
-    } else {
-        Ok(())
+        )),
     }
+}
+
+/// The refusal of a database that the user's grant lacks.
+#[cold]
+pub(crate) fn no_database(database: Database) -> Reply {
+    Reply::error(format!(
+        "NOPERM this user has no permissions to access database {}; select one that `haystackctl user list` shows for it",
+        database.number()
+    ))
 }

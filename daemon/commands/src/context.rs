@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
+use haystack_wire::grant::Databases;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::parse_number;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
+use crate::access::no_database;
 use crate::float::parse_double;
 use crate::limits::PATTERN_BYTES_MAX;
 use crate::protocol::{Limit, NOT_AN_INTEGER, Reply, SYNTAX, lowercase};
@@ -23,6 +25,8 @@ pub struct Context {
     pub value_limit: usize,
     /// The database that the connection has selected.
     pub database: Database,
+    /// The databases that the caller may use.
+    pub databases: Databases,
     /// Whether the caller may write, which lets a read update a cache in its key.
     pub may_write: bool,
     /// Whether the client uses the cluster port, which has only database 0.
@@ -42,7 +46,18 @@ impl Context {
         ROW_BYTES_MAX + 2 * self.value_limit.saturating_sub(VALUE_LIMIT)
     }
 
-    /// Parses the number of a database.
+    /// Checks that the caller may use a database.
+    pub fn check_database(self, database: Database) -> Result<Database, Reply> {
+        if self.databases.contains(database) { Ok(database) } else { Err(no_database(database)) }
+    }
+
+    /// Parses the argument of `SELECT`. Anyone may select database 0, since connections start there and pools return them
+    /// there. Access therefore depends only on the database that is in effect when a key is used.
+    pub fn parse_selection(self, word: &[u8]) -> Result<Database, Reply> {
+        if word == b"0" { Ok(Database::default()) } else { self.parse_database(word) }
+    }
+
+    /// Parses the number of a database that the caller may use.
     pub fn parse_database(self, word: &[u8]) -> Result<Database, Reply> {
         let number = i32::try_from(integer(word)?).map_err(|_| {
             Reply::error("ERR value is out of range, value must between -2147483648 and 2147483647")
@@ -53,7 +68,7 @@ impl Context {
                 "ERR DB index is out of range: the cluster port has only database 0; use the `resp` port",
             ));
         }
-        Ok(database)
+        self.check_database(database)
     }
 }
 

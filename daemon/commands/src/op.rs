@@ -67,10 +67,12 @@ impl Op {
             ));
         }
         check_flush_mode(&words[1..])?;
-        let is_all = words[0].eq_ignore_ascii_case(b"flushall");
         let listing =
             |database| Listing { words: vec!["flushdb".into()], database, prefixes: prefixes.to_vec() };
-        Ok(Self::Flush(Database::all().filter(|it| is_all || *it == context.database).map(listing).collect()))
+        if words[0].eq_ignore_ascii_case(b"flushall") {
+            return Ok(Self::Flush(context.databases.iter().map(listing).collect()));
+        }
+        Ok(Self::Flush([listing(context.check_database(context.database)?)].into()))
     }
 
     /// Calls `visit` with each key, and whether [`Self::execute`] needs its value.

@@ -18,7 +18,8 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use haystack_wire::codec::{Reader, put_bytes, put_varint};
 use haystack_wire::database::{Database, reserved_prefix};
-use haystack_wire::message::data::{Action, Feed, Op, Transaction};
+use haystack_wire::grant::Grant;
+use haystack_wire::message::data::{Action, Feed, Op, Transaction, parse_number};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::slot::slot_of;
 use serde::{Deserialize, Serialize};
@@ -53,6 +54,18 @@ pub fn is_notified(key: &[u8]) -> bool {
     reserved_prefix(Database::split(key).1).is_none()
 }
 
+/// The database whose keyspace notifications a channel carries. Other channels belong to no database.
+pub fn notified_database(channel: &[u8]) -> Option<Database> {
+    let rest = channel.strip_prefix(b"__keyspace@").or_else(|| channel.strip_prefix(b"__keyevent@"))?;
+    let (digits, rest) = rest.split_at(rest.iter().position(|byte| !byte.is_ascii_digit())?);
+    Database::new(parse_number(digits)?).filter(|_| rest.starts_with(b"__:"))
+}
+
+/// Whether a grant covers a channel.
+pub fn may_use_channel(grant: &Grant, channel: &[u8]) -> bool {
+    grant.has_prefix_of(channel) && notified_database(channel).is_none_or(|it| grant.databases.contains(it))
+}
+
 /// The namespace of a topic. The values are part of the encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TopicKind {
@@ -79,8 +92,9 @@ impl Topic {
         Self { kind, name: Bytes::copy_from_slice(name) }
     }
 
-    /// Checks the name's length, and that all channels which the topic covers lie within a user's prefixes.
-    pub fn check(&self, user: &str, prefixes: &[Bytes]) -> Result<(), Reply> {
+    /// Checks the name's length, and that all channels which the topic covers lie within a user's grant. A pattern may
+    /// also match the notifications of other databases, which its subscriber does not get.
+    pub fn check(&self, user: &str, grant: &Grant) -> Result<(), Reply> {
         let is_pattern = self.kind == TopicKind::Pattern;
         let (noun, limit) =
             if is_pattern { ("pattern", PATTERN_BYTES_MAX) } else { ("channel", CHANNEL_BYTES_MAX) };
@@ -89,7 +103,7 @@ impl Topic {
                 .error(format!("ERR the {noun} has {} bytes; the maximum is {limit}", self.name.len())));
         }
         let start = if is_pattern { &glob::prefix(&self.name)[..] } else { &self.name[..] };
-        if prefixes.iter().any(|prefix| start.starts_with(prefix)) {
+        if may_use_channel(grant, start) {
             return Ok(());
         }
         Err(Reply::error(format!(
@@ -99,11 +113,11 @@ impl Topic {
     }
 
     /// Like [`Self::check`], for a subscriber.
-    pub fn check_subscriber(&self, user: &str, prefixes: &[Bytes]) -> Result<(), Reply> {
+    pub fn check_subscriber(&self, user: &str, grant: &Grant) -> Result<(), Reply> {
         if self.kind == TopicKind::Channel && self.name == INVALIDATIONS {
             Ok(())
         } else {
-            self.check(user, prefixes)
+            self.check(user, grant)
         }
     }
 
@@ -285,8 +299,9 @@ mod tests {
 
     #[test]
     fn a_pattern_is_allowed_only_if_all_its_matches_are() {
+        let grant = Grant::from_words("read", vec!["a*".into()]).unwrap();
         let is_allowed =
-            |name: &str| Topic::new(TopicKind::Pattern, name.as_bytes()).check("u", &["a*".into()]).is_ok();
+            |name: &str| Topic::new(TopicKind::Pattern, name.as_bytes()).check("u", &grant).is_ok();
         assert_eq!(["a\\**", "a*", "*", "[a]\\*"].map(is_allowed), [true, false, false, false]);
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::database::{Database, SCRIPT_PREFIX};
-use haystack_wire::keys::Rights;
+use haystack_wire::grant::Grant;
 use haystack_wire::message::data::Expiry;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
@@ -132,12 +132,12 @@ impl Call {
         };
         // The missed rows of a renamed collection are read under its old key, which the buffer has.
         effects.missed().keys().all(|key| buffer.has(key) || self.may_use(key))
-            && effects.missed_listings().all(|it| self.scope.may_read && it.prefixes == self.scope.user.1)
+            && effects.missed_listings().all(|it| self.scope.may_list(it))
             && effects.publications.iter().all(|it| self.scope.writes() && may_publish(it))
             && effects
                 .asked
                 .iter()
-                .all(|channel| self.scope.may_read && self.scope.check_channel(channel).is_ok())
+                .all(|channel| self.scope.grant.rights.read && self.scope.check_channel(channel).is_ok())
             && effects.written_keys().all(|key| self.scope.writes() && self.may_use(key))
     }
 
@@ -183,10 +183,9 @@ pub struct Scope {
     /// The error that has stopped the script.
     #[serde(skip)]
     refusal: Option<LimitError>,
-    /// The caller's name and key prefixes.
-    user: (String, Vec<Bytes>),
-    is_admin: bool,
-    may_read: bool,
+    /// The caller's name.
+    user: String,
+    grant: Grant,
     /// Whether the caller has the right to write.
     pub may_write: bool,
     /// Whether the script was called, or has declared itself, as read-only.
@@ -326,8 +325,8 @@ impl Batch {
 }
 
 impl Scope {
-    /// A scope without data, for a user with these rights on these key prefixes.
-    pub fn new(context: Context, user: &str, prefixes: &[Bytes], rights: Rights) -> Self {
+    /// A scope without data, for a user with this grant.
+    pub fn new(context: Context, user: &str, grant: &Grant) -> Self {
         Self {
             buffer: WriteBuffer::default(),
             context,
@@ -337,21 +336,25 @@ impl Scope {
             guesser: Guesser::default(),
             copies: Copies::default(),
             refusal: None,
-            user: (user.to_owned(), prefixes.to_vec()),
-            is_admin: rights.admin,
-            may_read: rights.read,
-            may_write: rights.write,
+            user: user.to_owned(),
+            grant: grant.clone(),
+            may_write: grant.rights.write,
             is_read_only: false,
             reads: None,
         }
     }
 
     fn check_key(&self, database: Database, name: &[u8]) -> Result<(), Reply> {
-        check_key(&self.user.0, &self.user.1, Context { database, ..self.context }, name)
+        check_key(&self.user, &self.grant, Context { database, ..self.context }, name)
     }
 
     fn check_channel(&self, channel: &Topic) -> Result<(), Reply> {
-        channel.check(&self.user.0, &self.user.1)
+        channel.check(&self.user, &self.grant)
+    }
+
+    fn may_list(&self, listing: &Listing) -> bool {
+        let Grant { rights, databases, prefixes } = &self.grant;
+        rights.read && databases.contains(listing.database) && listing.prefixes == *prefixes
     }
 
     /// The limits of the script's lane.
@@ -400,14 +403,14 @@ impl Scope {
             Kind::Data(definition) => {
                 Op::parse(definition, words, Context { may_write: self.writes(), ..self.context })?
             }
-            Kind::Alone(Alone::Flush) => Op::flush(words, self.context, &self.user.1)?,
+            Kind::Alone(Alone::Flush) => Op::flush(words, self.context, &self.grant.prefixes)?,
             Kind::Alone(alone) if alone.is_listing() => {
-                let database = self.context.database;
-                let prefixes = self.user.1.clone();
+                let database = self.context.check_database(self.context.database)?;
+                let prefixes = self.grant.prefixes.clone();
                 Op::List(Box::new(Listing { words: words.to_vec(), database, prefixes }))
             }
             Kind::Local(Local::Select) => {
-                self.context.database = self.context.parse_database(&words[1])?;
+                self.context.database = self.context.parse_selection(&words[1])?;
                 return Ok(OK);
             }
             Kind::Local(local @ (Local::Echo | Local::Ping | Local::Time)) => {
@@ -429,8 +432,8 @@ impl Scope {
         command.check_keys(words, |name| self.check_key(self.context.database, name))?;
         op.channel().map_or(Ok(()), |channel| self.check_channel(channel))?;
         if op.writes() && !self.may_write
-            || op.reads() && !self.may_read
-            || matches!(op, Op::Flush(_)) && !self.is_admin
+            || op.reads() && !self.grant.rights.read
+            || matches!(op, Op::Flush(_)) && !self.grant.rights.admin
         {
             return Err(Reply::error(format!(
                 "NOPERM this user has no permissions to run the '{}' command",
@@ -442,7 +445,7 @@ impl Scope {
 
     /// `PUBSUB NUMSUB` or `SHARDNUMSUB`.
     fn count_subscribers(&mut self, kind: TopicKind, names: &[Bytes]) -> Result<Reply, Reply> {
-        if !self.may_read {
+        if !self.grant.rights.read {
             return Err(Reply::error("NOPERM this user has no permissions to run the 'pubsub' command"));
         }
         let mut pairs = Vec::new();
@@ -517,15 +520,8 @@ mod tests {
     use crate::buffer::Entry;
 
     pub(crate) fn call(argument_bytes: usize) -> Call {
-        let context = Context {
-            unix_ms: 0,
-            value_limit: 1 << 20,
-            database: Database::default(),
-            may_write: true,
-            is_cluster: false,
-            is_no_touch: false,
-        };
-        let scope = Scope::new(context, "default", &[Bytes::new()], Rights::ALL);
+        let context = Context { value_limit: 1 << 20, may_write: true, ..Context::default() };
+        let scope = Scope::new(context, "default", &Grant::unrestricted());
         let keys = vec!["k".into()];
         let arguments = vec![vec![0; argument_bytes].into()];
         Call {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use haystack_input::args::{self, Checked};
 use haystack_input::completions;
+use haystack_wire::grant::Databases;
 use haystack_wire::keys::Rights;
 use structopt::StructOpt;
 use structopt::clap::{AppSettings, ArgGroup, ErrorKind, Shell};
@@ -72,6 +73,9 @@ pub(crate) enum User {
         /// Any of read, write and admin, with commas. admin adds SCRIPT FLUSH and, with write, FLUSHDB
         #[structopt(long, value_name = "RIGHTS", default_value = "read,write", parse(try_from_str = Rights::from_words))]
         rights: Rights,
+        /// Allow only these databases, such as 5 or 1,2
+        #[structopt(long, value_name = "LIST", default_value = "all")]
+        db: Databases,
         /// Allow only the keys that begin with this text; may be repeated [default: all keys]
         #[structopt(long, value_name = "TEXT", number_of_values = 1)]
         prefix: Vec<String>,

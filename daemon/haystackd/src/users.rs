@@ -7,6 +7,7 @@ use std::path::Path;
 
 use haystack_password::Credential;
 use haystack_resp::{User, Users};
+use haystack_wire::grant::Grant;
 
 use crate::cli;
 use crate::config::resp::read_users;
@@ -27,7 +28,7 @@ fn print(text: &str) -> Result<(), Failure> {
 
 pub(crate) fn run(command: cli::User) -> Result<(), Failure> {
     match command {
-        cli::User::Add { name, file, rights, prefix, password_file } => {
+        cli::User::Add { name, file, rights, db, prefix, password_file } => {
             if prefix.iter().any(String::is_empty) {
                 return Err(Failure::Usage("--prefix is empty: omit it to allow all keys".to_owned()));
             }
@@ -38,7 +39,8 @@ pub(crate) fn run(command: cli::User) -> Result<(), Failure> {
             }
             let (credential, token) = new_secret(password_file.as_deref())?;
             let prefixes = prefix.into_iter().map(Into::into).collect();
-            let user = User::new(&name, credential, rights, prefixes).map_err(Failure::Usage)?;
+            let user =
+                User::new(&name, credential, Grant::new(rights, db, prefixes)).map_err(Failure::Usage)?;
             edit(&file, true, |lines, users| {
                 if find(users, &name, &file).is_ok() {
                     return Err(format!(

@@ -3,12 +3,13 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use haystack_wire::database::reserved_prefix;
 use haystack_wire::layout::names::set_member;
 use haystack_wire::layout::sorted_set::{Scored, sortable};
 use haystack_wire::message::rows::{End, Row, Type};
 
 use super::{hash, list, ranks, set};
-use crate::access::check_key;
+use crate::access::name_limit;
 use crate::buffer::{WriteBuffer, costs};
 use crate::context::integer;
 use crate::context::pattern_too_long;
@@ -72,7 +73,7 @@ impl<'a> Pattern<'a> {
         // The write buffer keeps the name, so its bytes count as several rows.
         buffer.spend(1 + name.len() as u64 / 16, 0)?;
         // The user's access to the prefix has been checked, but the full name may be reserved or too long.
-        if check_key("", &[Bytes::new()], request.context, &name).is_err() {
+        if name.len() > name_limit(request.context.database) || reserved_prefix(&name).is_some() {
             return Ok(None);
         }
         let key = request.context.database.key(&name);

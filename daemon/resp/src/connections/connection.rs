@@ -309,7 +309,7 @@ impl Connection {
         self.session.user = users.renew(&old);
         match &self.session.user {
             None => self.close(Some(Reply::error("NOAUTH the token of this connection has been revoked"))),
-            Some(new) if (new.rights, &new.prefixes) != (old.rights, &old.prefixes) => {
+            Some(new) if new.grant != old.grant => {
                 self.session.abort_transaction();
                 self.check_subscriptions();
             }

@@ -269,7 +269,7 @@ impl Subscriber {
     /// Checks that a user may have all the subscriptions.
     pub(super) fn check_user(&self, user: &User) -> Result<(), Reply> {
         user.check_right(user.rights.read || self.topics.is_empty(), "subscribe")?;
-        self.topics.iter().try_for_each(|topic| topic.check_subscriber(&user.name, &user.prefixes))
+        self.topics.iter().try_for_each(|topic| topic.check_subscriber(&user.name, user))
     }
 }
 
@@ -281,7 +281,7 @@ pub(super) fn check_pubsub(session: &Session, command: &Command, words: &[Bytes]
     let Verb::Subscribe(kind) = verb else { return Ok(()) };
     words[1..]
         .iter()
-        .try_for_each(|name| Topic { kind, name: name.clone() }.check_subscriber(&user.name, &user.prefixes))
+        .try_for_each(|name| Topic { kind, name: name.clone() }.check_subscriber(&user.name, user))
 }
 
 /// Appends an encoded array, as a push if the protocol has pushes.

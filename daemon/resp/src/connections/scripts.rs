@@ -50,7 +50,7 @@ fn new_call(session: &Session, context: Context, hash: Hash, source: Bytes) -> R
             Limit::ValueSize.error(format!("ERR the script is longer than {} bytes", context.value_limit))
         );
     }
-    let scope = Scope::new(context, &user.name, &user.prefixes, user.rights);
+    let scope = Scope::new(context, &user.name, user);
     let keys = Vec::new();
     let arguments = Vec::new();
     let protocol = session.protocol;

@@ -11,9 +11,10 @@ use bytes::Bytes;
 use haystack_commands::limits::{KEYS_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, RequestLimits};
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Limit, OK, Protocol, Reply, SYNTAX, lowercase, size_of_words};
-use haystack_commands::table::{Command, Kind};
+use haystack_commands::table::{Command, Kind, Local};
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
+use haystack_wire::grant::Databases;
 use haystack_wire::message::actions::Action;
 
 pub(super) use self::parsing::{check_op, defer, deferrable, parse_step};
@@ -68,6 +69,8 @@ pub(super) struct Multi {
     pub(super) failure: Option<Failure>,
     /// Whether any of its requests has arrived together with another.
     is_pipelined: bool,
+    /// The database of its latest valid `SELECT`, in which the next queued command will run.
+    database: Option<Database>,
 }
 
 #[derive(Debug, Default)]
@@ -174,7 +177,10 @@ impl Session {
 
     /// Adds a command to the open transaction, unless that is aborted.
     pub(super) fn push_queued(&mut self, command: &'static Command, words: Vec<Bytes>) -> Option<&Multi> {
+        let selected =
+            matches!(command.kind, Kind::Local(Local::Select)).then(|| self.selection(&words[1]).ok());
         let multi = self.multi.as_mut().filter(|multi| !multi.is_aborted)?;
+        multi.database = selected.flatten().or(multi.database);
         multi.bytes += size_of_words(&words);
         multi.words += words.len();
         multi.queued.push((command, words));
@@ -299,6 +305,12 @@ impl Session {
 
     pub(super) fn reads_all(&self) -> bool {
         self.user.as_ref().is_some_and(|user| user.reads_all())
+    }
+
+    /// The databases of the connection's user. Without a user, the connection can run no command that needs one.
+    #[inline]
+    pub(super) fn databases(&self) -> Databases {
+        self.user.as_ref().map_or(Databases::ALL, |user| user.databases)
     }
 }
 

@@ -10,6 +10,7 @@ use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Protocol, Reply, size_of_words};
 use haystack_commands::pubsub::INVALIDATIONS;
 use haystack_memory::Budget;
+use haystack_wire::database::Database;
 
 use super::clients::{Action, Client, Clients};
 use super::session::Session;
@@ -171,9 +172,9 @@ impl ClientCache {
     ) -> Option<Vec<Invalidation>> {
         let unit = self.unit.take()?;
         // The leader's report could arrive after the client has looked into its cache again.
-        let names =
+        let keys =
             unit.overwritten.iter().filter(|_| has_succeeded).filter_map(|key| tracking.release(id, key));
-        let mut invalidations: Vec<_> = names.map(|name| Invalidation::Keys(vec![name])).collect();
+        let mut invalidations: Vec<_> = keys.map(|key| Invalidation::Keys(vec![key])).collect();
         let footprint = unit.footprint.as_ref().filter(|_| has_succeeded);
         let mut footprint = footprint.map(|it| std::mem::take(&mut *it.write())).unwrap_or_default();
         footprint.commit.take_if(|_| !unit.is_unheard);
@@ -191,9 +192,13 @@ impl ClientCache {
     ) -> Option<Notice> {
         let (Some(settings), Some(user)) = (&mut self.settings, &session.user) else { return None };
         if let Invalidation::Keys(names) = &mut invalidation {
-            names.retain(|name| {
-                user.rights.read && user.prefixes.iter().any(|prefix| name.starts_with(prefix))
-            });
+            let is_shown = |key: &&Bytes| user.rights.read && user.check(key).is_ok();
+            *names = names.iter().filter(is_shown).map(|key| key.slice_ref(Database::split(key).1)).collect();
+            if settings.mode == Mode::Broadcast {
+                // A name may have changed in several databases.
+                names.sort_unstable();
+                names.dedup();
+            }
             match (names.is_empty(), settings.mode) {
                 (true, Mode::Broadcast) => return None,
                 // The user has lost its right to a key that it has read.

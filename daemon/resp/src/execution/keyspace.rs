@@ -61,15 +61,14 @@ impl Keyspace {
         Self { ranges: databases.flat_map(ranges).collect(), is_of_scripts: false }
     }
 
-    /// The keys in the selected database that have one of a user's prefixes.
+    /// The keys in the selected database that have one of a user's prefixes. There are none if the user lacks the database.
     pub(crate) fn selected(context: Context, prefixes: &[Bytes]) -> Self {
-        Self::new([context.database].into_iter(), prefixes)
+        Self::new(context.databases.iter().filter(|it| *it == context.database), prefixes)
     }
 
-    /// Like [`Self::selected`], for all databases that the client could select.
+    /// Like [`Self::selected`], for all databases that the client may use.
     pub(crate) fn all(context: Context, prefixes: &[Bytes]) -> Self {
-        let count = if context.is_cluster { 1 } else { Database::COUNT };
-        Self::new(Database::all().take(count.into()), prefixes)
+        Self::new(context.databases.iter().filter(|it| !context.is_cluster || it.number() == 0), prefixes)
     }
 
     pub(crate) fn scripts() -> Self {

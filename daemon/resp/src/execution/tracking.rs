@@ -64,7 +64,7 @@ const POSTPONED_MAX: usize = 16_384;
 /// What a client is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Invalidation {
-    /// The names of keys that have changed.
+    /// The keys that have changed. The connection replaces these stored keys by the names that its user may see.
     Keys(Vec<Bytes>),
     /// Any key may have changed.
     All,
@@ -139,10 +139,6 @@ fn holders_of(key: &Bytes) -> RangeInclusive<Holding> {
 
 fn holdings_in(slots: SlotRange) -> Range<Holding> {
     (slots.first, Bytes::new(), ConnectionId(0))..(Slot(slots.last.0 + 1), Bytes::new(), ConnectionId(0))
-}
-
-fn name_of(key: &Bytes) -> Bytes {
-    key.slice_ref(Database::split(key).1)
 }
 
 impl Tracking {
@@ -292,11 +288,11 @@ impl Tracking {
         *hold = Hold { first: hold.first.min(at), last: hold.last.max(at), addition };
     }
 
-    /// Stops tracking a key for a client. Returns the key's name if it was tracked.
+    /// Stops tracking a key for a client. Returns the key if it was tracked.
     pub(crate) fn release(&mut self, id: ConnectionId, key: &Bytes) -> Option<Bytes> {
         self.holds.remove(&(slot_of(key), key.clone(), id))?;
         self.hold_bytes -= HOLD_BYTES + key.len();
-        Some(name_of(key))
+        Some(key.clone())
     }
 
     pub(crate) fn handle_answer(&mut self, now: Instant, request: TrackerRequest, outcome: Outcome) {
@@ -404,9 +400,9 @@ impl Tracking {
     /// The next message for a client.
     pub(crate) fn poll_invalidation(&mut self) -> Option<(ConnectionId, Invalidation)> {
         while let Some((id, changes)) = self.changes.pop_front() {
-            let names = self.sift(id, changes);
-            if !names.is_empty() {
-                return Some((id, Invalidation::Keys(names)));
+            let keys = self.sift(id, changes);
+            if !keys.is_empty() {
+                return Some((id, Invalidation::Keys(keys)));
             }
         }
         self.changes.shrink_to_fit();
@@ -417,7 +413,7 @@ impl Tracking {
         Some((id, Invalidation::All))
     }
 
-    /// The names of the changed keys that are news to a client.
+    /// The changed keys that are news to a client.
     fn sift(&mut self, id: ConnectionId, changes: Arc<[Event]>) -> Vec<Bytes> {
         let Some(client) = self.clients.get_mut(&id) else {
             changes.iter().for_each(|change| _ = self.release(id, &change.key));
@@ -434,12 +430,12 @@ impl Tracking {
         }
         if client.is_broadcasting {
             let foreign = changes.iter().filter(|change| !client.commits.contains(&change.version));
-            return foreign.map(|change| name_of(&change.key)).collect::<BTreeSet<_>>().into_iter().collect();
+            return foreign.map(|change| change.key.clone()).collect();
         }
         changes.iter().filter_map(|change| self.end_hold(id, change)).collect()
     }
 
-    /// Ends a client's hold on a changed key. Returns the key's name if the client must be told.
+    /// Ends a client's hold on a changed key. Returns the key if the client must be told.
     fn end_hold(&mut self, id: ConnectionId, Event { key, version, .. }: &Event) -> Option<Bytes> {
         let is_own = self.clients.get(&id)?.commits.contains(version);
         // A read at a later position has seen the change, and has made the leader track the key again.

@@ -36,6 +36,8 @@ enum Audience {
     Everyone,
     /// The section reveals something about the keys of all users.
     ReadersOfAll,
+    /// The section reveals something about all keys in the user's databases.
+    ReadersOfDatabases,
 }
 
 type Section = (&'static str, Audience, fn(&Session, &Shared) -> String);
@@ -52,7 +54,7 @@ const SECTIONS: [Section; 12] = [
     ("Commandstats", Audience::ReadersOfAll, command_stats),
     ("Errorstats", Audience::ReadersOfAll, error_stats),
     ("Cluster", Audience::Everyone, cluster),
-    ("Keyspace", Audience::ReadersOfAll, keyspace),
+    ("Keyspace", Audience::ReadersOfDatabases, keyspace),
 ];
 
 /// Valkey's other sections.
@@ -279,7 +281,7 @@ fn keyspace(session: &Session, shared: &Shared) -> String {
         let KeyCounts { keys, expiring, mean_ttl_ms } = shared.key_counter.total(database, includes);
         (keys > 0).then(|| format!("db{number}:keys={keys},expires={expiring},avg_ttl={mean_ttl_ms}\r\n"))
     };
-    Database::all().filter_map(line).collect()
+    session.databases().iter().filter_map(line).collect()
 }
 
 fn daemon_stats(shared: &Shared) -> Stats {
@@ -361,12 +363,18 @@ pub(crate) fn role(session: &Session, shared: &Shared) -> Reply {
 }
 
 fn is_in(session: &Session, audience: Audience) -> bool {
-    audience == Audience::Everyone || session.reads_all()
+    match audience {
+        Audience::Everyone => true,
+        Audience::ReadersOfAll => session.reads_all(),
+        Audience::ReadersOfDatabases => {
+            session.user().is_ok_and(|user| user.rights.read && user.has_all_names())
+        }
+    }
 }
 
 /// Whether the keys should be counted before `INFO` is answered with these sections.
 pub(crate) fn needs_census(session: &Session, wanted: &[Bytes]) -> bool {
-    session.reads_all() && is_wanted("Keyspace", wanted)
+    is_in(session, Audience::ReadersOfDatabases) && is_wanted("Keyspace", wanted)
 }
 
 pub(crate) fn info(session: &Session, shared: &Shared, wanted: &[Bytes]) -> Reply {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use haystack_commands::access::check_key;
 use haystack_commands::context::Context;
 use haystack_commands::protocol::{self, Reply};
 use haystack_password::Credential;
-use haystack_wire::keys::Rights;
+use haystack_wire::grant::Grant;
 use haystack_wire::message::shared;
 
 /// A line of the users file.
@@ -19,10 +20,16 @@ pub struct User {
     pub name: String,
     /// The hash of the user's token or password.
     pub credential: Credential,
-    /// The user's access rights.
-    pub rights: Rights,
-    /// The key prefixes that the user may access. They do not overlap, and the empty prefix matches all keys.
-    pub prefixes: Vec<Bytes>,
+    /// What the user may do.
+    pub grant: Grant,
+}
+
+impl Deref for User {
+    type Target = Grant;
+
+    fn deref(&self) -> &Grant {
+        &self.grant
+    }
 }
 
 /// The users of a port.
@@ -38,23 +45,13 @@ pub struct Users {
 }
 
 impl User {
-    /// A user. Without prefixes, it may access all keys.
+    /// A user.
     ///
     /// # Errors
     /// If the name is invalid.
-    pub fn new(
-        name: &str,
-        credential: Credential,
-        rights: Rights,
-        mut prefixes: Vec<Bytes>,
-    ) -> Result<Self, String> {
+    pub fn new(name: &str, credential: Credential, grant: Grant) -> Result<Self, String> {
         shared::User::check_name(name)?;
-        prefixes.sort();
-        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
-        if prefixes.is_empty() {
-            prefixes.push(Bytes::new());
-        }
-        Ok(Self { name: name.to_owned(), credential, rights, prefixes })
+        Ok(Self { name: name.to_owned(), credential, grant })
     }
 
     /// The user of all connections on a port without a users file.
@@ -62,8 +59,7 @@ impl User {
         Self {
             name: shared::User::DEFAULT_NAME.to_owned(),
             credential: Credential::of_token(b"").decoy(),
-            rights: Rights::ALL,
-            prefixes: vec![Bytes::new()],
+            grant: Grant::unrestricted(),
         }
     }
 
@@ -94,14 +90,14 @@ impl User {
             return Err("the line has a typographic quote: use \"".to_owned());
         }
         let prefixes = prefixes.iter().cloned().map(Bytes::from).collect();
-        Self::new(&name, credential, Rights::from_words(&rights)?, prefixes)
+        Self::new(&name, credential, Grant::from_words(&rights, prefixes)?)
     }
 
-    /// The rights and prefixes, as in the file.
+    /// The rights, databases and prefixes, as in the file.
     pub fn grants(&self) -> String {
         let prefixes = self.prefixes.iter().filter(|prefix| !prefix.is_empty());
         // Within quotes, a `#` may follow a space, and a `*` may precede one.
-        prefixes.fold(self.rights.to_words(), |line, prefix| {
+        prefixes.fold(self.grant.to_words(), |line, prefix| {
             format!("{line} {}", protocol::quote(prefix).replace('#', "\\x23").replace("* ", "\\x2a "))
         })
     }
@@ -114,11 +110,11 @@ impl User {
 
     /// Whether the user may read all keys, and so may learn how many there are and how they are used.
     pub(crate) fn reads_all(&self) -> bool {
-        self.rights.read && self.prefixes == [Bytes::new()]
+        self.rights.read && !self.is_confined()
     }
 
     pub(crate) fn check_key(&self, context: Context, name: &[u8]) -> Result<(), Reply> {
-        check_key(&self.name, &self.prefixes, context, name)
+        check_key(&self.name, &self.grant, context, name)
     }
 }
 
@@ -165,9 +161,7 @@ impl Users {
         let mut changing = BTreeMap::new();
         for record in records {
             let mut users = record.hashes.iter().filter_map(|hash| {
-                User::new(&record.name, hash.parse().ok()?, record.rights, record.prefixes.clone())
-                    .ok()
-                    .map(Arc::new)
+                User::new(&record.name, hash.parse().ok()?, record.grant()).ok().map(Arc::new)
             });
             by_name.extend(users.next().map(|user| (record.name.clone(), (0, user))));
             changing.extend(users.next().map(|user| (record.name.clone(), user)));
@@ -182,6 +176,8 @@ impl Users {
             hashes: self.named(user.name.as_bytes()).map(|it| it.credential.to_string()).collect(),
             rights: user.rights,
             prefixes: user.prefixes.iter().filter(|prefix| !prefix.is_empty()).cloned().collect(),
+            databases: user.databases,
+            key: None,
         };
         self.iter().map(record).collect()
     }
@@ -252,13 +248,8 @@ mod tests {
     #[test]
     fn user_line_round_trips() {
         let prefixes = ["a/b", "a/", "x* #\"\u{e9}\n"].map(Bytes::from).to_vec();
-        let user = User::new(
-            "web",
-            Credential::of_token(b"secret"),
-            Rights::from_words("write,read").unwrap(),
-            prefixes,
-        )
-        .unwrap();
+        let grant = Grant::from_words("write,db=0,read,db=7", prefixes).unwrap();
+        let user = User::new("web", Credential::of_token(b"secret"), grant).unwrap();
         let users = Users::parse(&format!("# comment\r\n\r\n  {user} \r\n")).unwrap();
         assert_eq!(users.iter().collect::<Vec<_>>(), [(3, &user)]);
         assert_eq!(user.prefixes.len(), 2);
@@ -289,6 +280,7 @@ mod tests {
             ("web".to_owned(), "expected NAME"),
             ("web hunter2 read".to_owned(), "second word"),
             (format!("web {hash} read, write"), "unknown right"),
+            (format!("web {hash} read,db=16"), "invalid database"),
             (format!("web {hash} read a/ # all of them"), "comment"),
             (format!("web {hash} read \"a"), "quote"),
             (format!("web {hash} read a/\rapp {hash} read"), "control character"),

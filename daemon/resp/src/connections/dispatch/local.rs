@@ -47,7 +47,7 @@ impl Connection {
             }
             Local::Echo | Local::Ping | Local::Time => stateless::answer(local, words, shared.unix_ms),
             Local::Select => {
-                self.session.database = shared.context(&self.session).parse_database(&words[1])?;
+                self.session.database = self.session.selection(&words[1])?;
                 Ok(OK)
             }
             Local::Acl => acl(self.session.user()?, shared.logins.users(), words),

@@ -64,7 +64,7 @@ impl Line {
             return None;
         }
         if command.kind == Kind::Local(Local::Select) {
-            context.database = context.parse_database(&words[1]).unwrap_or(context.database);
+            context.database = context.parse_selection(&words[1]).unwrap_or(context.database);
         }
         let public = public_words(command, words);
         let mut text = format!("[{} {client}]", context.database.number());

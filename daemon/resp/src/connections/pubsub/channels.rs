@@ -7,7 +7,7 @@ use haystack_commands::context::pattern_too_long;
 use haystack_commands::glob;
 use haystack_commands::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
 use haystack_commands::protocol::{Limit, Reply, echoed, lowercase, unknown_subcommand, wrong_arity};
-use haystack_commands::pubsub::{Topic, TopicKind};
+use haystack_commands::pubsub::{Topic, TopicKind, may_use_channel};
 
 use crate::connections::config::Port;
 use crate::connections::session::Session;
@@ -25,7 +25,7 @@ pub(crate) fn inspect_pubsub(
     let local = local.read();
     let sources =
         &[&local.subscriptions, &audience.remote][..if session.port == Port::Cluster { 1 } else { 2 }];
-    let is_visible = |name: &[u8]| user.prefixes.iter().any(|prefix| name.starts_with(prefix));
+    let is_visible = |name: &[u8]| may_use_channel(user, name);
     let subcommand = lowercase(&words[1]);
     let kind = if subcommand.starts_with(b"shard") { TopicKind::Shard } else { TopicKind::Channel };
     let mut list = |kind, pattern: &[u8]| {
@@ -56,7 +56,7 @@ pub(crate) fn inspect_pubsub(
         (b"numsub" | b"shardnumsub", names) => {
             let mut pairs = Vec::new();
             for topic in names.iter().map(|name| Topic { kind, name: name.clone() }) {
-                topic.check(&user.name, &user.prefixes)?;
+                topic.check(&user.name, user)?;
                 let count: u64 = sources.iter().map(|source| source.count(&topic)).sum();
                 pairs.extend([Reply::Bulk(topic.name), Reply::count(count)]);
             }

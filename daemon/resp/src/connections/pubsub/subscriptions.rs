@@ -8,7 +8,7 @@ use haystack_commands::glob;
 use haystack_commands::limits::SHARED_BYTES_MIN;
 use haystack_commands::protocol::{Protocol, Reply};
 use haystack_commands::pubsub::{
-    Message, Publication, Topic, TopicKind, database_of_mailbox, is_notified, messages_of,
+    Message, Publication, Topic, TopicKind, database_of_mailbox, is_notified, messages_of, notified_database,
 };
 use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;
@@ -79,6 +79,8 @@ pub(crate) struct Push {
     pub(crate) frame: Bytes,
     /// Whether a reservation covers the frame. If not, each connection copies it into its own limited buffer.
     pub(crate) is_shared: bool,
+    /// The database that a subscriber needs, if the message is a keyspace notification.
+    pub(crate) database: Option<Database>,
 }
 
 #[derive(Debug, Default)]
@@ -240,7 +242,7 @@ impl Subscriptions {
         if is_shared {
             memory.open().attach(std::slice::from_mut(&mut frame));
         }
-        self.push = Some(Push { topic, frame, is_shared });
+        self.push = Some(Push { topic, frame, is_shared, database: notified_database(&channel.name) });
         Some(cost + subscribers.len())
     }
 }

@@ -12,9 +12,11 @@ use haystack_commands::limits::ARGUMENTS_MAX;
 use haystack_commands::op::Op;
 use haystack_commands::protocol::{Limit, Reply};
 use haystack_commands::table::{Alone, Command, Kind};
+use haystack_wire::database::Database;
 
 use super::Session;
 use crate::connections::clients::User;
+use crate::connections::config::Port;
 use crate::execution::unit::{Deferred, Step};
 
 #[cold]
@@ -23,6 +25,16 @@ fn too_many_words(command: &Command) -> Reply {
         "ERR the request is too large: the maximum for '{}' is {ARGUMENTS_MAX} arguments; split it",
         command.name
     ))
+}
+
+/// Whether a command uses the selected database without naming its keys. A new such command does, unless it is listed here.
+#[inline]
+fn uses_database(command: &Command) -> bool {
+    match command.kind {
+        Kind::Alone(Alone::Auth | Alone::Hello | Alone::Resolve | Alone::Script) => false,
+        Kind::Alone(_) => command.name != "flushall",
+        _ => false,
+    }
 }
 
 impl Session {
@@ -39,9 +51,21 @@ impl Session {
         }
         if !matches!(command.kind, Kind::Alone(Alone::Auth | Alone::Hello) | Kind::Quit | Kind::Reset) {
             let user = self.user()?;
+            // `EXEC` checks no key again, so a queued command is checked in the database in which it will run.
+            let database = self.multi().and_then(|multi| multi.database).unwrap_or(context.database);
+            let context = Context { database, ..context };
             command.check_keys(words, |key| user.check_key(context, key))?;
+            if uses_database(command) {
+                context.check_database(database)?;
+            }
         }
         Ok(command)
+    }
+
+    /// The database that `SELECT` with this argument chooses.
+    pub(crate) fn selection(&self, word: &[u8]) -> Result<Database, Reply> {
+        let is_cluster = self.port == Port::Cluster;
+        Context { is_cluster, databases: self.databases(), ..Context::default() }.parse_selection(word)
     }
 
     pub(crate) fn check_flush(&self, command: &Command) -> Result<(), Reply> {
@@ -78,7 +102,7 @@ pub(crate) fn parse_step(
 
 #[inline]
 pub(crate) fn check_op(user: &User, definition: &Definition, op: &Op) -> Result<(), Reply> {
-    op.channel().map_or(Ok(()), |channel| channel.check(&user.name, &user.prefixes))?;
+    op.channel().map_or(Ok(()), |channel| channel.check(&user.name, user))?;
     user.check_right(
         (user.rights.write || !op.writes()) && (user.rights.read || !op.reads()),
         definition.name,
