@@ -63,7 +63,7 @@ mod tests {
         let file = dir.path().join(CHART_FILE);
         std::fs::write(&file, "hunter2\n").unwrap();
         let hashes = vec![Credential::of_token(b"hunter2").to_string()];
-        let user = User { name: "default".to_owned(), hashes, rights: Rights::ALL, prefixes: Vec::new() };
+        let user = User { name: "default".to_owned(), hashes, rights: Rights::ALL, ..User::default() };
         let entry = UserEntry { replaces: Some(user.fingerprint()), user };
         let mut shared = SharedConfig { users: vec![entry], ..SharedConfig::default() };
         assert!(PasswordFiles::of(dir.path()).contains(&file));

@@ -16,6 +16,7 @@ mod databases;
 mod diagnosis;
 mod differential;
 mod flushes;
+mod grants;
 mod host_password;
 mod library;
 mod limits;

@@ -12,7 +12,7 @@ use super::rights;
 pub(crate) enum KeyCommand {
     /// Generate a cluster key for the `key_file` of every node
     New,
-    /// Derive a client key from the cluster key
+    /// Derive a client key from the cluster key, for a user or for all clients with some rights
     Client(KeyClient),
     /// Replace the cluster key on all nodes while they serve, or complete an unfinished rotation
     Rotate(KeyRotate),
@@ -27,12 +27,15 @@ pub(crate) enum KeyCommand {
 /// Arguments of `key client`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct KeyClient {
-    /// File containing the cluster key
-    #[structopt(long, value_name = "FILE", parse(from_os_str))]
-    pub(crate) from: PathBuf,
+    /// File containing the cluster key [default with --user: /etc/haystack/cluster.key]
+    #[structopt(long, value_name = "FILE", parse(from_os_str), required_unless = "user")]
+    pub(crate) from: Option<PathBuf>,
+    /// Print this user's key, which has the user's rights, databases and prefixes. This needs the running cluster
+    #[structopt(long, value_name = "NAME", parse(try_from_str = super::user::name))]
+    pub(crate) user: Option<String>,
     /// Any combination of `r` (read), `w` (write) and `a` (administer). `w` also reveals values, through `cas` and `incr`
-    #[structopt(long, value_name = "RIGHTS", parse(try_from_str = rights))]
-    pub(crate) rights: Rights,
+    #[structopt(long, value_name = "RIGHTS", parse(try_from_str = rights), required_unless = "user", conflicts_with = "user")]
+    pub(crate) rights: Option<Rights>,
 }
 
 /// Arguments of `key rotate`.

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use haystack_wire::grant::Databases;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::shared;
 use structopt::StructOpt;
@@ -15,9 +16,9 @@ pub(crate) enum UserCommand {
     Add(Add),
     /// Give a user a new token or password. The old one keeps working until `user revoke`
     Passwd(Passwd),
-    /// Revoke the older of a user's two passwords, and close the connections that used it
+    /// Revoke the older of a user's two passwords, or its key, and close the connections that used it
     Revoke(Revoke),
-    /// Replace a user's rights and prefixes, also for its open connections
+    /// Replace a user's rights, databases and prefixes, also for its open connections
     Rights(Grant),
     /// Remove a user, even one that the hosts' files define, and close its connections
     Remove(Named),
@@ -45,6 +46,9 @@ pub(crate) struct Add {
     /// Any of read, write and admin, with commas. admin adds SCRIPT FLUSH and, with write, FLUSHDB
     #[structopt(long, value_name = "RIGHTS", default_value = "read,write", parse(try_from_str = Rights::from_words))]
     pub(crate) rights: Rights,
+    /// Allow only these databases, such as 5 or 1,2
+    #[structopt(long, value_name = "LIST", default_value = "all")]
+    pub(crate) db: Databases,
     /// Allow only the keys that begin with this text; may be repeated [default: all keys]
     #[structopt(long, value_name = "TEXT", number_of_values = 1, multiple = true, parse(try_from_str = prefix))]
     pub(crate) prefix: Vec<String>,
@@ -74,6 +78,9 @@ pub(crate) struct Revoke {
     /// Revoke the newer password instead, which undoes `user passwd`
     #[structopt(long)]
     pub(crate) new: bool,
+    /// Revoke the user's key for native clients instead
+    #[structopt(long, conflicts_with = "new")]
+    pub(crate) key: bool,
 }
 
 /// Arguments of `user rights`.
@@ -82,12 +89,15 @@ pub(crate) struct Grant {
     #[structopt(flatten)]
     pub(crate) user: Named,
     /// Any of read, write and admin, with commas [default: unchanged]
-    #[structopt(long, value_name = "RIGHTS", parse(try_from_str = Rights::from_words), required_unless_one = &["prefix", "all-keys"])]
+    #[structopt(long, value_name = "RIGHTS", parse(try_from_str = Rights::from_words), required_unless_one = &["db", "prefix", "all-keys"])]
     pub(crate) rights: Option<Rights>,
+    /// Allow only these databases, such as 5 or 1,2, or `all` [default: unchanged]
+    #[structopt(long, value_name = "LIST")]
+    pub(crate) db: Option<Databases>,
     /// Allow only the keys that begin with this text; may be repeated [default: unchanged]
     #[structopt(long, value_name = "TEXT", number_of_values = 1, multiple = true, parse(try_from_str = prefix))]
     pub(crate) prefix: Vec<String>,
-    /// Allow all keys
+    /// Allow all keys of the user's databases
     #[structopt(long, conflicts_with = "prefix")]
     pub(crate) all_keys: bool,
 }
@@ -102,7 +112,7 @@ pub(crate) struct Reset {
     pub(crate) yes: bool,
 }
 
-fn name(text: &str) -> Result<String, String> {
+pub(super) fn name(text: &str) -> Result<String, String> {
     shared::User::check_name(text).map(|()| text.to_owned())
 }
 

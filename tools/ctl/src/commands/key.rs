@@ -5,11 +5,13 @@ mod ring;
 mod rotate;
 
 use std::io::IsTerminal as _;
+use std::path::Path;
 
-use haystack_wire::keys::{KeyId, new_cluster_key};
+use haystack_wire::keys::{KeyId, UserKey, new_cluster_key};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::user::give_key;
 use crate::cli::{KeyClient, KeyCommand};
 use crate::context::{Context, read_keys, say};
 use crate::failure::{Exit, Failure};
@@ -29,7 +31,7 @@ pub(super) struct NewKeyJson<'a> {
 pub(crate) fn key(command: &KeyCommand, context: &Context) -> Result<Exit, Failure> {
     let text = match command {
         KeyCommand::New => new_cluster_key(random()?),
-        KeyCommand::Client(asked) => client_key(asked)?,
+        KeyCommand::Client(asked) => client_key(asked, context)?,
         KeyCommand::Rotate(asked) => return rotate::rotate(asked, random()?, context),
         KeyCommand::Add(asked) => return ring::change(Step::Add, asked, context),
         KeyCommand::Use(asked) => return ring::change(Step::Use, asked, context),
@@ -76,10 +78,18 @@ pub(super) fn random() -> Result<[u8; 32], Failure> {
     Ok(random)
 }
 
-fn client_key(asked: &KeyClient) -> Result<String, Failure> {
-    let keys = read_keys(&asked.from)?;
-    keys.client_key(asked.rights).ok_or_else(|| {
-        let file = asked.from.display();
+fn client_key(asked: &KeyClient, context: &Context) -> Result<String, Failure> {
+    let from = asked.from.as_deref().unwrap_or(Path::new("/etc/haystack/cluster.key"));
+    let keys = read_keys(from)?;
+    let file = from.display();
+    let text = match &asked.user {
+        Some(name) if let Some(primary) = keys.cluster_keys().next() => {
+            let unused = UserKey(*random()?.first_chunk().expect("a key is longer"));
+            keys.user_key(give_key(name, unused, (from, primary), context)?)
+        }
+        _ => asked.rights.and_then(|rights| keys.client_key(rights)),
+    };
+    text.ok_or_else(|| {
         Failure::usage(format!(
             "key file {file}: contains a client key, but keys can only be derived from the cluster key"
         ))

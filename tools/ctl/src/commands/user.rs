@@ -1,11 +1,17 @@
-//! `user`: the users of the Redis port, for all nodes at once.
+//! `user`: the users of the Redis port and of native clients, for all nodes at once.
 
 mod logins;
 
 use std::io::{self, IsTerminal as _};
+use std::path::Path;
 
 use bytes::Bytes;
+use haystack_client::ClientError;
 use haystack_password::Credential;
+use haystack_wire::database::Database;
+use haystack_wire::grant::Databases;
+use haystack_wire::keys::{KeyId, UserKey};
+use haystack_wire::level::Feature;
 use haystack_wire::message::shared::{Change, Reading, User, UserEntry};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -40,6 +46,8 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
                         hashes: vec![hash.clone()],
                         rights: asked.rights,
                         prefixes,
+                        databases: asked.db,
+                        key: None,
                     };
                     let done = format!("added {name} ({})", grants(&user));
                     Ok((Some(user), done))
@@ -62,12 +70,22 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
                 with_password(user, &hash, asked.revoke_old)
             })
         }
+        UserCommand::Revoke(asked) if asked.key => apply(context, &asked.user.name, None, &|old| {
+            let name = &asked.user.name;
+            let mut user = existing(name, old)?;
+            user.key.take().ok_or_else(|| format!("{name} has no key"))?;
+            let done = format!(
+                "the key of {name} is revoked; `haystackctl key client --user {name}` makes a new one"
+            );
+            Ok((Some(user), done))
+        }),
         UserCommand::Revoke(asked) => apply(context, &asked.user.name, None, &|old| {
             without_password(existing(&asked.user.name, old)?, asked.new)
         }),
         UserCommand::Rights(asked) => apply(context, &asked.user.name, None, &|old| {
             let mut user = existing(&asked.user.name, old)?;
             user.rights = asked.rights.unwrap_or(user.rights);
+            user.databases = asked.db.unwrap_or(user.databases);
             if asked.all_keys || !asked.prefix.is_empty() {
                 user.prefixes = prefixes(&asked.prefix);
             }
@@ -75,7 +93,8 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
             Ok((Some(user), done))
         }),
         UserCommand::Remove(asked) => apply(context, &asked.name, None, &|old| {
-            let user = User { hashes: Vec::new(), prefixes: Vec::new(), ..existing(&asked.name, old)? };
+            let User { name, rights, .. } = existing(&asked.name, old)?;
+            let user = User { name, rights, ..User::default() };
             Ok((Some(user), format!("removed {}", asked.name)))
         }),
         UserCommand::Reset(asked) => {
@@ -122,8 +141,7 @@ fn apply(
 ) -> Result<Exit, Failure> {
     let (mut editor, view) = Editor::open_with_view(context)?;
     let reading = editor.read()?;
-    if let Some(old) =
-        reading.shared.users_over(local_users(&reading)).into_iter().find(|user| user.name == name)
+    if let Some(old) = in_effect(&reading, name)
         && let Ok((new, _)) = edit(Some(old))
     {
         let new = new.as_ref().or_else(|| local_users(&reading).iter().find(|user| user.name == name));
@@ -137,16 +155,12 @@ fn apply(
     let mut has_logins = true;
     let changed = editor.change(|reading| {
         has_logins = reading.local.users.is_some();
-        let local = local_users(reading);
-        let old = reading.shared.users_over(local).into_iter().find(|user| user.name == name);
-        let (user, done) = edit(old).map_err(|problem| refused(&problem))?;
+        let (user, done) = edit(in_effect(reading, name)).map_err(|problem| refused(&problem))?;
         if user.is_none() && reading.shared.entry(name).is_none() {
             return Err(refused(&format!("nothing is set for {name}: see `haystackctl user list`")));
         }
         description = done;
-        let replaces = local.iter().find(|user| user.name == name).map(User::fingerprint);
-        let new = user.map(|user| UserEntry { user, replaces });
-        Ok(Some(Change::User { name: name.to_owned(), expected: reading.shared.entry(name).cloned(), new }))
+        change_to(user, name, reading, context).map(Some)
     });
     if let Err(mut failure) = changed {
         if let Some(token) = token.filter(|_| failure.exit == Exit::Unknown) {
@@ -159,7 +173,7 @@ fn apply(
     say(&description);
     if !has_logins {
         say(
-            "warning: this daemon has no Redis port that asks for a password. Users apply only where `resp_users` or a \
+            "warning: this daemon has no Redis port that asks for a password. Passwords apply only where `resp_users` or a \
              password is set",
         );
     }
@@ -174,6 +188,56 @@ fn apply(
         output::line(&token)?;
     }
     Ok(Exit::Done)
+}
+
+/// Returns a user's key, after giving it the `unused` one if it has none. The caller derives the secret from the `primary` key
+/// of a `file`.
+///
+/// # Errors
+/// If the user does not exist, the cluster does not accept the file's key, or the change fails.
+pub(super) fn give_key(
+    name: &str,
+    unused: UserKey,
+    (file, primary): (&Path, KeyId),
+    context: &Context,
+) -> Result<UserKey, Failure> {
+    let mut editor = Editor::open(context)?;
+    let mut key = unused;
+    editor.change(|reading| {
+        if !reading.keys.contains(&primary) {
+            return Err(Failure::usage(format!(
+                "{} lacks the key of the cluster that answers: check --from and --connect, or run `haystackctl refresh`",
+                file.display()
+            )));
+        }
+        let user = existing(name, in_effect(reading, name)).map_err(|problem| refused(&problem))?;
+        key = user.key.unwrap_or(unused);
+        user.key.is_none().then(|| change_to(Some(User { key: Some(key), ..user }), name, reading, context)).transpose()
+    })?;
+    editor.confirm(CATCHES_UP);
+    Ok(key)
+}
+
+fn in_effect<'a>(reading: &'a Reading, name: &str) -> Option<&'a User> {
+    reading.shared.users_over(local_users(reading)).into_iter().find(|user| user.name == name)
+}
+
+/// The change that sets a user, or with `None` leaves it to the hosts' files.
+fn change_to(
+    user: Option<User>,
+    name: &str,
+    reading: &Reading,
+    context: &Context,
+) -> Result<Change, Failure> {
+    // A daemon of the previous release would drop such a change without an answer.
+    if user.as_ref().is_some_and(User::needs_grants)
+        && context.requirement.level().is_some_and(|level| !level.has(Feature::Grants))
+    {
+        return Err(refused(&ClientError::FeatureLevel.to_string()));
+    }
+    let replaces = local_users(reading).iter().find(|user| user.name == name).map(User::fingerprint);
+    let new = user.map(|user| UserEntry { user, replaces });
+    Ok(Change::User { name: name.to_owned(), expected: reading.shared.entry(name).cloned(), new })
 }
 
 fn existing(name: &str, user: Option<&User>) -> Result<User, String> {
@@ -223,7 +287,8 @@ fn local_users(reading: &Reading) -> &[User] {
 
 fn keys_of(user: &User) -> String {
     let quoted: Vec<String> = user.prefixes.iter().map(|prefix| output::quoted(prefix)).collect();
-    if quoted.is_empty() { "all keys".to_owned() } else { quoted.join(" ") }
+    let names = if quoted.is_empty() { "all keys".to_owned() } else { quoted.join(" ") };
+    if user.databases == Databases::ALL { names } else { format!("{names} in db {}", user.databases) }
 }
 
 fn grants(user: &User) -> String {
@@ -238,6 +303,10 @@ struct UserJson {
     rights: String,
     /// The prefixes of the keys that it may use; empty for all keys.
     prefixes: Vec<String>,
+    /// The numbers of the databases that it may use.
+    databases: Vec<u8>,
+    /// Whether it has a key for native clients.
+    has_key: bool,
     /// The number of its passwords; 0 for a removed user.
     passwords: usize,
     /// Where it is defined: `cluster` or `file`.
@@ -267,6 +336,8 @@ fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, F
             name: user.name.clone(),
             rights: user.rights.to_words(),
             prefixes: user.prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix).into()).collect(),
+            databases: user.databases.iter().map(Database::number).collect(),
+            has_key: user.key.is_some(),
             passwords: user.hashes.len(),
             source: source(user),
             ignores_file: is_ignored(user),
@@ -285,7 +356,7 @@ fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, F
             user.name.clone(),
             rights,
             keys,
-            user.hashes.len().to_string(),
+            format!("{}{}", user.hashes.len(), if user.key.is_some() { " and a key" } else { "" }),
             match connections(user)[..] {
                 [old, new] => format!("{old} old, {new} new"),
                 ref counts => counts.iter().sum::<u64>().to_string(),

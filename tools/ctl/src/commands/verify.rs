@@ -128,7 +128,7 @@ impl Run<'_> {
     }
 
     fn write(&mut self, record: &Record) {
-        if let Err(error @ Error::Refused(Refusal::Forbidden)) = &record.outcome {
+        if let Err(error @ Error::Refused(Refusal::Forbidden | Refusal::Denied(_))) = &record.outcome {
             self.fail(self.context.failure(error, true).prefixed("`verify` needs the rights r and w"));
         }
         if let Some(Err(failure)) = self.file.as_mut().map(|file| file.write(self.plan, record)) {
@@ -162,7 +162,9 @@ impl Run<'_> {
         for (key, outcome) in written.into_iter().zip(reads) {
             // Do not delete a key whose final read failed: the delete would only wait for the same timeout.
             match outcome {
-                Ok(_) | Err(Error::Refused(Refusal::Forbidden)) => reachable.push(name(&key)),
+                Ok(_) | Err(Error::Refused(Refusal::Forbidden | Refusal::Denied(_))) => {
+                    reachable.push(name(&key))
+                }
                 Err(_) => left.extend([name(&key)]),
             }
             let outcome =

@@ -71,7 +71,7 @@ fn line(user: &User) -> Option<String> {
     };
     let quote = |prefix: &bytes::Bytes| format!(" \"{}\"", prefix.iter().map(escape).collect::<String>());
     let prefixes: String = user.prefixes.iter().filter(|prefix| !prefix.is_empty()).map(quote).collect();
-    Some(format!("{} {} {}{prefixes}", user.name, user.hashes.last()?, user.rights.to_words()))
+    Some(format!("{} {} {}{prefixes}", user.name, user.hashes.last()?, user.grant().to_words()))
 }
 
 #[cfg(test)]
@@ -85,15 +85,17 @@ mod tests {
     fn changed_and_removed_users_do_not_return() {
         let entry = |name: &str, hashes: &[&str]| {
             let hashes = hashes.iter().map(|hash| (*hash).to_owned()).collect();
+            let prefixes = vec!["a #".into()];
+            let databases = "1,2".parse().unwrap();
             let user =
-                User { name: name.to_owned(), hashes, rights: Rights::ALL, prefixes: vec!["a #".into()] };
+                User { name: name.to_owned(), hashes, rights: Rights::ALL, prefixes, databases, key: None };
             UserEntry { user, replaces: None }
         };
         let users = vec![entry("changed", &["H2", "H3"]), entry("removed", &[])];
         let file = "# Users.\n changed H1 read\n\"removed\" H1 read\nkept H1 read\n";
         assert_eq!(
             users_in_effect(file, &SharedConfig { users, ..SharedConfig::default() }),
-            "# Users.\nkept H1 read\nchanged H3 read,write,admin \"a\\x20\\x23\"\n"
+            "# Users.\nkept H1 read\nchanged H3 read,write,admin,db=1,db=2 \"a\\x20\\x23\"\n"
         );
     }
 }

@@ -105,7 +105,7 @@ fn unfinished(mut failure: Failure, has_begun: bool) -> Failure {
 
 fn report(keys: &[KeyId], file: &Path, context: &Context) -> Result<Exit, Failure> {
     let issue = format!(
-        "`haystackctl key client --from {} --rights RIGHTS`",
+        "`haystackctl key client --from {} --rights RIGHTS` (or `--user NAME`)",
         output::shell_word(&file.to_string_lossy())
     );
     say(&if keys.len() > 1 {

@@ -1,0 +1,124 @@
+//! One user with one grant, over both protocols.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use haystack_client::{
+    BlockingClient, ClientError, Condition, Error, KeyRing, LockOptions, Op, Refusal, Txn,
+};
+use haystack_e2e::operations::spread_keys;
+use haystack_e2e::{Cluster, binary, poll, text};
+use haystack_wire::keys::new_cluster_key;
+use haystack_wire::message::client::VALUE_LIMIT;
+
+use super::{Store, reserve_address};
+
+/// Starts one daemon with a cluster key and four partitions. `dir` gets the files of its configuration.
+fn start(dir: &Path) -> Store {
+    let key = new_cluster_key([7; 32]);
+    fs::write(dir.join("cluster.key"), &key).unwrap();
+    fs::write(dir.join("secret"), "root's password").unwrap();
+    let ports = [reserve_address(); 3];
+    let secret = dir.join("secret");
+    let flags = ["--partitions", "4", "--replicas", "1", "--durable=false", "--resp", &ports[0].to_string()];
+    let flags = [&flags[..], &["--resp-password-file", secret.to_str().unwrap()]].concat();
+    let mut cluster = Cluster::on_loopback(binary("haystackd"), 1, &flags, Some(key));
+    cluster.start_all();
+    Store { cluster, ports }
+}
+
+fn key_of(store: &Store, dir: &Path, name: &str) -> String {
+    let from = dir.join("cluster.key");
+    let reply = store.cluster.ask(&["key", "client", "--user", name, "--from", from.to_str().unwrap()]);
+    reply["key"].as_str().unwrap_or_else(|| panic!("{reply}")).to_owned()
+}
+
+fn connect(store: &Store, key: &str) -> BlockingClient {
+    BlockingClient::connect(store.cluster.client().keys(KeyRing::from_file_text(key).unwrap())).unwrap()
+}
+
+#[track_caller]
+fn denial<T: std::fmt::Debug>(result: Result<T, ClientError>) -> String {
+    match result {
+        Err(ClientError::Request(Error::Refused(Refusal::Denied(denial)))) => denial.to_string(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_users_key_allows_every_operation_within_its_prefix_until_it_is_revoked() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path());
+    let cluster = &store.cluster;
+    cluster.order(&["user", "add", "web", "--db", "0", "--prefix", "web/"]);
+    let key = key_of(&store, dir.path(), "web");
+    assert_eq!(key_of(&store, dir.path(), "web"), key);
+    let client = connect(&store, &key);
+
+    let [low, high] = &spread_keys("web/", 2)[..] else { unreachable!() };
+    let mut watch = client.watch_prefix("web/").unwrap();
+    client.txn(Txn::new().then(Op::put(low, "1")).then(Op::put(high, "2"))).unwrap();
+    assert!(watch.next_timeout(Duration::from_secs(60)).unwrap().is_some());
+    drop(watch);
+    client.put("web/long", vec![7; VALUE_LIMIT + 1]).unwrap();
+    assert_eq!(client.get("web/long").unwrap().unwrap().value.len(), VALUE_LIMIT + 1);
+    client.lock("web/lock", LockOptions::new()).unwrap().release().unwrap();
+    assert_eq!(client.list("web/").map(Result::unwrap).count(), 3);
+    assert_eq!(client.delete_prefix("web/").unwrap(), 3);
+
+    let guarded = Txn::new().when(Condition::value("other", "1")).then(Op::put(low, "1"));
+    for refusal in [
+        denial(client.get("other")),
+        denial(client.txn(guarded)),
+        denial(client.put("other", vec![7; VALUE_LIMIT + 1])),
+        denial(client.watch("other").map(drop)),
+        denial(client.list("other").next().unwrap()),
+        denial(client.lock("other", LockOptions::new()).map(drop)),
+    ] {
+        assert!(refusal.starts_with("none of the user's prefixes covers \"other\""), "{refusal}");
+    }
+
+    // The running client keeps its key and its sessions.
+    cluster.order(&["user", "rights", "web", "--all-keys"]);
+    client.put("other", "1").unwrap();
+    assert_eq!(Vec::from_iter(client.list("").map(|entry| text(&entry.unwrap().key))), ["other"]);
+
+    cluster.order(&["user", "revoke", "web", "--key"]);
+    assert!(client.with_timeout(Duration::from_millis(200)).get("other").is_err());
+    let new = key_of(&store, dir.path(), "web");
+    assert!(new != key && connect(&store, &new).get("other").unwrap().is_some());
+}
+
+#[test]
+fn databases_and_keys_survive_a_restore() {
+    let [dir, backups] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let settings = dir.path().join("backup.conf");
+    fs::write(&settings, format!("dir = {:?}", backups.path())).unwrap();
+    fs::write(dir.path().join("haystackd.toml"), "resp_password_file = 'secret'").unwrap();
+    let old = start(dir.path());
+    let token =
+        old.cluster.ask(&["user", "add", "shop", "--db", "1,2"])["token"].as_str().unwrap().to_owned();
+    assert!(
+        old.cluster
+            .order(&["user", "rights", "shop", "--db", "5"])
+            .contains("read,write on all keys in db 5")
+    );
+    let key = key_of(&old, dir.path(), "shop");
+    old.cluster.order(&["put", "--db", "5", "cart", "full"]);
+    old.cluster.order(&["backup", "--scheduled", "--force", settings.to_str().unwrap()]);
+    drop(old);
+
+    let backup = fs::read_dir(&backups).unwrap().next().unwrap().unwrap().path();
+    let new = start(dir.path());
+    new.cluster.order(&["restore", backup.to_str().unwrap()]);
+    let listed = new.cluster.ask(&["user", "list"]);
+    assert_eq!(listed["users"][1]["databases"], serde_json::json!([5]), "{listed}");
+    let url = format!("redis://shop:{token}@{}/5", new.ports[0]);
+    let mut redis = poll("the restored user", || redis::Client::open(&*url).unwrap().get_connection().ok());
+    assert_eq!(redis::cmd("GET").arg("cart").query::<String>(&mut redis).unwrap(), "full");
+    assert!(new.raw(0).pipeline(&format!("AUTH shop {token}; GET cart")).starts_with("+OK; -NOPERM"));
+    let client = connect(&new, &key);
+    assert_eq!(client.get("{haystack.db05.fa}cart").unwrap().unwrap().value, "full");
+    assert!(denial(client.get("cart")).starts_with("the user has no access to database 0"));
+}
