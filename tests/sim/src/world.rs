@@ -146,6 +146,7 @@ impl World {
             trace: Trace(seed),
             roster: Roster::default(),
             setup: Setup {
+                has_user: setup::has_user(&scenario),
                 cluster_keys,
                 client_keys,
                 mutations,

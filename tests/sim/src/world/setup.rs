@@ -9,21 +9,28 @@ use haystack_kit::Dice;
 use haystack_memory::{Budget, Measurement};
 use haystack_wire::Instant;
 use haystack_wire::ids::NetworkId;
-use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
+use haystack_wire::keys::{KeyRing, Rights, UserKey, new_cluster_key};
 use haystack_wire::level::Level;
 use haystack_wire::message::directory::AUTO_PARTITIONS;
 use haystack_wire::message::membership::RESP_SENTINEL_TAG;
+use haystack_wire::message::shared::{SharedConfig, User, UserEntry};
 use haystack_wire::rng::Rng;
 use slog::Logger;
 
 use super::World;
 use crate::scenario::Scenario;
+use crate::scenario::operations::Workload;
+
+const READ_WRITE: Rights = Rights { admin: false, ..Rights::ALL };
+const USER_KEY: UserKey = UserKey([1; 8]);
 
 /// The settings that all processes of a run share.
 #[derive(Debug)]
 pub(crate) struct Setup {
     pub(super) cluster_keys: KeyRing,
     pub(super) client_keys: KeyRing,
+    /// See [`has_user`]. It is decided at the start, since an upgrade changes the scenario.
+    pub(super) has_user: bool,
     pub(crate) mutations: Mutations,
     pub(crate) log: Logger,
 }
@@ -77,6 +84,20 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
         config.mandate = *mandate;
     }
     config.shared = world.disks[host].shared.clone();
+    if world.setup.has_user && config.shared.version == 0 {
+        // Version 0 is never exchanged, and later ones derive from it. So the user exists before any majority does.
+        let hashes = vec![String::new()];
+        let user = User {
+            name: "app".to_owned(),
+            hashes,
+            rights: READ_WRITE,
+            key: Some(USER_KEY),
+            ..User::default()
+        };
+        config.shared =
+            SharedConfig { users: vec![UserEntry { user, replaces: None }], ..SharedConfig::default() }
+                .into();
+    }
     config.partitions = shape.partitions;
     if let Some(splits) = world.scenario.splits {
         config.partitions = AUTO_PARTITIONS;
@@ -127,7 +148,49 @@ pub(crate) fn client_config(world: &World, contacts: Vec<SocketAddr>) -> haystac
 }
 
 pub(crate) fn new_client(world: &World, contacts: Vec<SocketAddr>, now: Instant, rng: Rng) -> Client {
-    let mut client = Client::new(client_config(world, contacts), now, rng).expect("there are addresses");
+    client_with(world, client_config(world, contacts), now, rng)
+}
+
+/// Whether some clients have keys with limited rights, so that leaders check the owners of their sessions. Backups need all
+/// rights, and directed schedules handle the clients' keys themselves.
+fn has_limited_keys(scenario: &Scenario) -> bool {
+    let runs_backups =
+        |(&(workload, _), is_on): (&(Workload, _), bool)| is_on && matches!(workload, Workload::Backups);
+    scenario.sealed
+        && !scenario.admins.is_scripted
+        && !scenario.operations.is_some_and(|mix| Workload::ALL.iter().zip(mix.workloads).any(runs_backups))
+}
+
+/// Whether those keys are a user's. That needs the latest level, and a first configuration that no cache rules replace.
+pub(super) fn has_user(scenario: &Scenario) -> bool {
+    has_limited_keys(scenario)
+        && scenario.previous_release.is_empty()
+        && scenario.first_level.is_none()
+        && scenario.caches.is_empty()
+}
+
+/// The client of a workload on a host. The auditor has all rights, since it resolves the writes of all others.
+pub(crate) fn new_worker(
+    world: &World,
+    host: usize,
+    contacts: Vec<SocketAddr>,
+    now: Instant,
+    rng: Rng,
+) -> Client {
+    let mut config = client_config(world, contacts);
+    if has_limited_keys(&world.scenario) && host != world.auditor() && host % 2 == 1 {
+        let cluster = &world.setup.cluster_keys;
+        let is_user = world.setup.has_user;
+        let file = if is_user { cluster.user_key(USER_KEY) } else { cluster.client_key(READ_WRITE) };
+        config.keys = file
+            .and_then(|file| KeyRing::from_file_text(&file).ok())
+            .expect("a cluster key gives client keys");
+    }
+    client_with(world, config, now, rng)
+}
+
+fn client_with(world: &World, config: haystack_client::core::Config, now: Instant, rng: Rng) -> Client {
+    let mut client = Client::new(config, now, rng).expect("there are addresses");
     set_part_size(world, &mut client);
     client
 }
