@@ -4,7 +4,7 @@ use haystack_wire::database::{Database, reserved_prefix};
 use haystack_wire::grant::{Denial, Grant};
 use haystack_wire::message::client::KEY_LIMIT;
 
-use crate::context::Context;
+use crate::context::{Context, no_database};
 use crate::protocol::{Limit, Reply, echoed};
 
 /// The most bytes of a key's name in a database.
@@ -36,13 +36,4 @@ fn refusal(user: &str, name: &[u8], denial: &Denial) -> Reply {
             echoed(name)
         )),
     }
-}
-
-/// The refusal of a database that the user's grant lacks.
-#[cold]
-pub(crate) fn no_database(database: Database) -> Reply {
-    Reply::error(format!(
-        "NOPERM this user has no permissions to access database {}; select one that `haystackctl user list` shows for it",
-        database.number()
-    ))
 }

@@ -11,7 +11,6 @@ use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::access::no_database;
 use crate::float::parse_double;
 use crate::limits::PATTERN_BYTES_MAX;
 use crate::protocol::{Limit, NOT_AN_INTEGER, Reply, SYNTAX, lowercase};
@@ -113,4 +112,13 @@ fn value_too_long(bytes: usize, limit: usize) -> Reply {
 /// The refusal of a pattern above [`PATTERN_BYTES_MAX`].
 pub fn pattern_too_long() -> Reply {
     Limit::NameSize.error(format!("ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes"))
+}
+
+/// The refusal of a database that the user's grant lacks.
+#[cold]
+pub(crate) fn no_database(database: Database) -> Reply {
+    Reply::error(format!(
+        "NOPERM this user has no permissions to access database {}; select one that `haystackctl user list` shows for it",
+        database.number()
+    ))
 }

@@ -8,10 +8,13 @@ use std::io::IsTerminal as _;
 use std::path::Path;
 
 use haystack_wire::keys::{KeyId, UserKey, new_cluster_key};
+use haystack_wire::message::shared::User;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::user::give_key;
+use super::ask::refused;
+use super::shared::users::{change_to, existing, in_effect};
+use super::shared::{CATCHES_UP, Editor};
 use crate::cli::{KeyClient, KeyCommand};
 use crate::context::{Context, read_keys, say};
 use crate::failure::{Exit, Failure};
@@ -94,4 +97,32 @@ fn client_key(asked: &KeyClient, context: &Context) -> Result<String, Failure> {
             "key file {file}: contains a client key, but keys can only be derived from the cluster key"
         ))
     })
+}
+
+/// Returns a user's key, after giving it the `unused` one if it has none. The caller derives the secret from the `primary` key
+/// of a `file`.
+///
+/// # Errors
+/// If the user does not exist, the cluster does not accept the file's key, or the change fails.
+fn give_key(
+    name: &str,
+    unused: UserKey,
+    (file, primary): (&Path, KeyId),
+    context: &Context,
+) -> Result<UserKey, Failure> {
+    let mut editor = Editor::open(context)?;
+    let mut key = unused;
+    editor.change(|reading| {
+        if !reading.keys.contains(&primary) {
+            return Err(Failure::usage(format!(
+                "{} lacks the key of the cluster that answers: check --from and --connect, or run `haystackctl refresh`",
+                file.display()
+            )));
+        }
+        let user = existing(name, in_effect(reading, name)).map_err(|problem| refused(&problem))?;
+        key = user.key.unwrap_or(unused);
+        user.key.is_none().then(|| change_to(Some(User { key: Some(key), ..user }), name, reading, context)).transpose()
+    })?;
+    editor.confirm(CATCHES_UP);
+    Ok(key)
 }

@@ -1,5 +1,7 @@
 //! Reads and changes the cluster's shared configuration (docs/internals/membership.md#shared-configuration).
 
+pub(super) mod users;
+
 use haystack_client::{AdminReply, AdminTarget, Connection};
 use haystack_status::View;
 use haystack_wire::message::shared::{Change, Reading};

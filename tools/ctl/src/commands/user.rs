@@ -3,22 +3,19 @@
 mod logins;
 
 use std::io::{self, IsTerminal as _};
-use std::path::Path;
 
 use bytes::Bytes;
-use haystack_client::ClientError;
 use haystack_password::Credential;
 use haystack_wire::database::Database;
 use haystack_wire::grant::Databases;
-use haystack_wire::keys::{KeyId, UserKey};
-use haystack_wire::level::Feature;
-use haystack_wire::message::shared::{Change, Reading, User, UserEntry};
+use haystack_wire::message::shared::{Reading, User};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::ask::refused;
 use super::init::save_users;
 use super::secret::{Secret, new_secret};
+use super::shared::users::{change_to, existing, in_effect, local_users};
 use super::shared::{CATCHES_UP, Editor};
 use crate::cli::UserCommand;
 use crate::context::{Context, confirm, say};
@@ -190,60 +187,6 @@ fn apply(
     Ok(Exit::Done)
 }
 
-/// Returns a user's key, after giving it the `unused` one if it has none. The caller derives the secret from the `primary` key
-/// of a `file`.
-///
-/// # Errors
-/// If the user does not exist, the cluster does not accept the file's key, or the change fails.
-pub(super) fn give_key(
-    name: &str,
-    unused: UserKey,
-    (file, primary): (&Path, KeyId),
-    context: &Context,
-) -> Result<UserKey, Failure> {
-    let mut editor = Editor::open(context)?;
-    let mut key = unused;
-    editor.change(|reading| {
-        if !reading.keys.contains(&primary) {
-            return Err(Failure::usage(format!(
-                "{} lacks the key of the cluster that answers: check --from and --connect, or run `haystackctl refresh`",
-                file.display()
-            )));
-        }
-        let user = existing(name, in_effect(reading, name)).map_err(|problem| refused(&problem))?;
-        key = user.key.unwrap_or(unused);
-        user.key.is_none().then(|| change_to(Some(User { key: Some(key), ..user }), name, reading, context)).transpose()
-    })?;
-    editor.confirm(CATCHES_UP);
-    Ok(key)
-}
-
-fn in_effect<'a>(reading: &'a Reading, name: &str) -> Option<&'a User> {
-    reading.shared.users_over(local_users(reading)).into_iter().find(|user| user.name == name)
-}
-
-/// The change that sets a user, or with `None` leaves it to the hosts' files.
-fn change_to(
-    user: Option<User>,
-    name: &str,
-    reading: &Reading,
-    context: &Context,
-) -> Result<Change, Failure> {
-    // A daemon of the previous release would drop such a change without an answer.
-    if user.as_ref().is_some_and(User::needs_grants)
-        && context.requirement.level().is_some_and(|level| !level.has(Feature::Grants))
-    {
-        return Err(refused(&ClientError::FeatureLevel.to_string()));
-    }
-    let replaces = local_users(reading).iter().find(|user| user.name == name).map(User::fingerprint);
-    let new = user.map(|user| UserEntry { user, replaces });
-    Ok(Change::User { name: name.to_owned(), expected: reading.shared.entry(name).cloned(), new })
-}
-
-fn existing(name: &str, user: Option<&User>) -> Result<User, String> {
-    user.cloned().ok_or_else(|| format!("there is no user {name}: see `haystackctl user list`"))
-}
-
 fn with_password(mut user: User, hash: &str, revokes_old: bool) -> Edited {
     let name = user.name.clone();
     let done = if revokes_old {
@@ -279,10 +222,6 @@ fn without_password(mut user: User, is_newer: bool) -> Edited {
 
 fn prefixes(texts: &[String]) -> Vec<Bytes> {
     texts.iter().cloned().map(Bytes::from).collect()
-}
-
-fn local_users(reading: &Reading) -> &[User] {
-    reading.local.users.as_deref().unwrap_or_default()
 }
 
 fn keys_of(user: &User) -> String {
