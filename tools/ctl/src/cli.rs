@@ -471,7 +471,7 @@ impl Command {
                 | Self::Authority(_)
                 | Self::Key(
                     KeyCommand::New
-                        | KeyCommand::Client(_)
+                        | KeyCommand::Client(KeyClient { user: None, .. })
                         | KeyCommand::Add(_)
                         | KeyCommand::Use(_)
                         | KeyCommand::Remove(_)

@@ -75,7 +75,7 @@ impl Shared {
             database: Database::default(),
             may_write: false,
             is_cluster: false,
-            is_no_touch: false,
+            ..Context::default()
         }
     }
 
@@ -95,6 +95,7 @@ impl Shared {
             may_write,
             is_cluster,
             database: session.database,
+            databases: session.databases(),
             is_no_touch: session.is_no_touch,
             ..self.base_context()
         }

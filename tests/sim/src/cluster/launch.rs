@@ -25,7 +25,7 @@ use crate::scenario::{Contacts, MILLIS};
 use crate::world::World;
 use crate::world::daemon::Daemon;
 use crate::world::host::Process;
-use crate::world::setup::{client_config, daemon_config, new_client, set_part_size};
+use crate::world::setup::{client_config, daemon_config, new_client, new_worker, set_part_size};
 
 /// Starts the kind of process that belongs on a host.
 pub(super) fn start_process(sim: &mut Cluster, host: usize) -> Check {
@@ -130,7 +130,7 @@ fn new_actor(sim: &mut Cluster, host: usize, now: u64, rng: Rng) -> Actor {
         Contacts::All => {}
         Contacts::Own => contacts = vec![contacts[number]],
     }
-    let core = new_client(world, contacts, world.hosts[host].clock.at(now), rng);
+    let core = new_worker(world, host, contacts, world.hosts[host].clock.at(now), rng);
     let dice = world.dice.fork();
     let mut load = world.scenario.load.clone();
     if host == world.auditor() {

@@ -157,7 +157,7 @@ fn parse(command: &str, unix_ms: u64) -> Result<Op, Reply> {
         database: Database::default(),
         may_write: true,
         is_cluster: false,
-        is_no_touch: false,
+        ..Context::default()
     };
     Op::parse(definition, &words, context)
 }

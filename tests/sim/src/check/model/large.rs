@@ -47,7 +47,7 @@ impl State {
 impl Model {
     pub(super) fn large_call(&mut self, index: u64, call: LargeCall) {
         match call {
-            LargeCall::Open { primary, .. } if primary <= self.last => {
+            LargeCall::Open { primary, .. } | LargeCall::OpenAs { primary, .. } if primary <= self.last => {
                 let session = SessionId { group: self.group, index: LogIndex(index) };
                 self.large.open.insert(TransactionId { session, seq: LARGE_SEQ, primary });
             }

@@ -25,6 +25,7 @@ mod expiry;
 mod failover;
 mod flushes;
 mod full;
+mod grants;
 mod groups;
 mod idle;
 mod inspection;
