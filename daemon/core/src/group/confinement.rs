@@ -19,7 +19,6 @@ use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::large::{LargeCall, Piece, Step, Target};
 use haystack_wire::message::latch::Envelope;
-use haystack_wire::message::rows::{Base, Edit};
 
 use super::rights::is_permitted;
 
@@ -129,7 +128,7 @@ impl Check<'_> {
     fn op(self, Op { key, action }: &Op) -> Result<(), Refusal> {
         self.key(key)?;
         match action {
-            Action::Edit(edit) => self.edit(edit),
+            Action::Edit(_) | Action::Patch(_) => self.keys(action.source()),
             Action::Post { .. } => needs_all_keys(),
             Action::Get
             | Action::GetNonEmpty
@@ -138,25 +137,12 @@ impl Check<'_> {
             | Action::Delete
             | Action::Increment(_)
             | Action::Expire(_)
-            | Action::Touch(_)
-            | Action::Patch(_) => Ok(()),
+            | Action::Touch(_) => Ok(()),
         }
     }
 
     fn change(self, change: &Change) -> Result<(), Refusal> {
-        match change {
-            Change::Edit(edit) => self.edit(edit),
-            Change::Put { .. } | Change::Expire(_) | Change::Delete | Change::Patch(_) | Change::Touch(_) => {
-                Ok(())
-            }
-        }
-    }
-
-    fn edit(self, edit: &Edit) -> Result<(), Refusal> {
-        match &edit.base {
-            Base::Moved(source) => self.key(source),
-            Base::Empty | Base::Own => Ok(()),
-        }
+        self.keys(change.moved_from())
     }
 
     fn large_call(self, call: LargeCall) -> Result<(), Refusal> {

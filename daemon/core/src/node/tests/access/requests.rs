@@ -16,6 +16,7 @@ use haystack_wire::message::flush::Flush;
 use haystack_wire::message::inspection::Question;
 use haystack_wire::message::large::{Expected, LargeCall, Part, Piece, Share, Step, Target};
 use haystack_wire::message::latch::{CommitOptions, Envelope};
+use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::{Base, Edit, Type};
 
 use super::*;
@@ -57,6 +58,10 @@ fn samples(key: &Bytes, partition: &Partition, session: SessionId) -> Samples {
             rows: Vec::new(),
         })
     };
+    let adopted = || Box::new(Edit { base: Base::Adopted(key()), ..*moved() });
+    let patched = || {
+        Box::new(Patch { source: Some(key()), len: 0, growth: 0, expiry: Expiry::Never, runs: Vec::new() })
+    };
     let write = |write| command(&Command::Write { session, seq: 1, ack_below: 1, write });
     let call = |transaction, remote| Call::Execute { session, seq: 1, ack_below: 1, transaction, remote };
     let execute = |transaction| command(&call(transaction, Vec::new()));
@@ -93,6 +98,9 @@ fn samples(key: &Bytes, partition: &Partition, session: SessionId) -> Samples {
         }),
         execute(Transaction { otherwise: vec![Op { key: key(), action: Action::Delete }], ..delete_own() }),
         execute(Transaction::single(own(), Action::Edit(moved()))),
+        execute(Transaction::single(own(), Action::Edit(adopted()))),
+        execute(Transaction::single(own(), Action::Patch(patched()))),
+        finish(own(), data::Change::Patch(patched())),
         command(&call(delete_own(), vec![Remote { key: key(), locked: Locked { lock, item: None } }])),
         enveloped(encode_whole(&call(Transaction::single(key(), Action::Get), Vec::new()))),
         command(&Call::Prepare { id, timeout_ms: 1000, growth: 0, keys: wanted() }),
