@@ -17,6 +17,7 @@ from daemons import HAYSTACKCTL, HAYSTACKD, HOST, TIMEOUT, Cluster, reserve_port
 
 TERMINATING = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2]
 INIT = ["unshare", "--pid", "--fork", "--mount-proc"]
+RUNNERS = pytest.mark.parametrize("runner", ["lock {}", "register {} value"])
 PRINT_SIGNALS = f"""
 import signal
 wanted = {list(map(int, TERMINATING))}
@@ -128,9 +129,10 @@ def by_program(job, number):
     [([], [], send) for send in (to_process, to_group, to_service, by_program)]
     + [(INIT, [], to_process), ([], ["setsid"], to_group)],
 )
-def test_a_locked_command_receives_each_signal_once(cluster, tmp_path, outer, inner, send):
+@RUNNERS
+def test_a_command_receives_each_signal_once(cluster, tmp_path, runner, outer, inner, send):
     printer = [*inner, sys.executable, "-uc", PRINT_SIGNALS]
-    with start(*outer, *cluster.ctl, "lock", tmp_path, "--ttl", "1h", "--", *printer) as job:
+    with start(*outer, *cluster.ctl, *runner.format(tmp_path).split(), "--ttl", "1h", "--", *printer) as job:
         job.expect("ready")
         for number in [SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2]:
             send(job, number)
@@ -142,10 +144,11 @@ def test_a_locked_command_receives_each_signal_once(cluster, tmp_path, outer, in
         assert int(job.stdout.readline()) == SIGTERM
 
 
-def test_a_locked_command_inherits_ignored_signals_and_survives_a_suspension(cluster):
+@RUNNERS
+def test_a_command_inherits_ignored_signals_and_survives_a_suspension(cluster, runner):
     script = "echo ready; read line; kill -s INT 0; kill -s HUP 0; exit 7"
-    lock = [*cluster.ctl, "lock", "ignoring", "--ttl", "1h", "--", "sh", "-c", script]
-    with start("env", "--ignore-signal=INT,HUP", *lock) as job:
+    command = [*cluster.ctl, *runner.format("ignoring").split(), "--ttl", "1h", "--", "sh", "-c", script]
+    with start("env", "--ignore-signal=INT,HUP", *command) as job:
         job.expect("ready")
         to_group(job, SIGSTOP)
         to_group(job, SIGCONT)
@@ -153,8 +156,9 @@ def test_a_locked_command_inherits_ignored_signals_and_survives_a_suspension(clu
         assert job.wait() == 7
 
 
-def test_ctrl_c_ends_a_locked_command_as_pid_1(cluster):
-    line = " ".join(map(str, [*INIT, *cluster.ctl, "lock typed -- sh -c 'echo ready; exec sleep 600'"]))
+@RUNNERS
+def test_ctrl_c_ends_a_command_as_pid_1(cluster, runner):
+    line = " ".join(map(str, [*INIT, *cluster.ctl, runner.format("typed"), "-- sh -c 'echo ready; exec sleep 600'"]))
     with start("script", "-qec", f"exec {line}", "/dev/null") as job:
         job.expect("ready")
         job.type("\x03")

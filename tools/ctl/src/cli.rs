@@ -13,6 +13,7 @@ mod kubernetes;
 mod load;
 mod lock;
 mod migrate;
+mod register;
 mod restore;
 mod txn;
 mod user;
@@ -56,6 +57,7 @@ pub(crate) use kubernetes::{Kubernetes, KubernetesCommand, Pod};
 pub(crate) use load::Load;
 pub(crate) use lock::Lock;
 pub(crate) use migrate::{Import, Migration};
+pub(crate) use register::Register;
 pub(crate) use restore::Restore;
 pub(crate) use txn::Txn;
 pub(crate) use user::UserCommand;
@@ -131,6 +133,8 @@ pub(crate) enum Command {
     Watch(Watch),
     /// Run a command while holding a lock
     Lock(Lock),
+    /// Keep a key alive while a command runs
+    Register(Register),
     /// Show cluster health; exit 0 if ok, 1 if degraded, 5 if unavailable
     Status(Status),
     /// Show hot and large keys, slow commands and busy clients; exit 1 if a node is missing
@@ -391,10 +395,11 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, F
 /// Explains two mistakes that clap reports as an unknown argument: a negative time to live, and a missing `--`.
 fn misplaced(args: &[OsString], error: &Error) -> Option<String> {
     let word = error.info.as_ref()?.first()?;
-    if error.message.contains("haystackctl lock ") && !word.starts_with('-') {
-        return Some(format!(
-            "unexpected `{word}`: put `--` before the command, as in `haystackctl lock NAME -- {word}`"
-        ));
+    let usages = ["haystackctl lock NAME", "haystackctl register KEY VALUE"];
+    if let Some(usage) = usages.iter().find(|usage| error.message.contains(**usage))
+        && !word.starts_with('-')
+    {
+        return Some(format!("unexpected `{word}`: put `--` before the command, as in `{usage} -- {word}`"));
     }
     let is_negative =
         word.strip_prefix('-').is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));

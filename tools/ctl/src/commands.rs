@@ -5,6 +5,7 @@ mod ask;
 mod backup;
 pub(crate) mod bug_report;
 mod cache;
+mod child;
 mod config;
 mod coordinator;
 mod each;
@@ -23,6 +24,7 @@ mod partitions;
 mod plans;
 mod prefix;
 mod recover;
+mod register;
 mod restore;
 mod rolling;
 mod secret;
@@ -73,6 +75,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::List(asked) => prefix::list(asked, context),
         Command::Watch(asked) => watch::watch(asked, context),
         Command::Lock(asked) => lock::lock(asked, context),
+        Command::Register(asked) => register::register(asked, context),
         Command::Status(asked) => status::status(asked, context),
         Command::Top(asked) => top::top(asked, context),
         Command::Members => members::members(context),

@@ -7,6 +7,7 @@ mod files;
 mod lock;
 mod long_values;
 mod migrate;
+mod register;
 mod restore;
 mod tokens;
 mod undo_flush;

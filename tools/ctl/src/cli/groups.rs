@@ -30,7 +30,10 @@ const EVERYDAY: [&str; 9] = ["status", "get", "put", "delete", "list", "watch", 
 const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Update, expire and lock keys",
-        &["get", "put", "delete", "cas", "incr", "ttl", "expire", "persist", "txn", "list", "watch", "lock"],
+        &[
+            "get", "put", "delete", "cas", "incr", "ttl", "expire", "persist", "txn", "list", "watch",
+            "lock", "register",
+        ],
     ),
     (
         "Set up hosts",

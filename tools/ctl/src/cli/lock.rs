@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use structopt::StructOpt;
 
-use super::ttl_ms;
+use super::{Db, ttl_ms};
 
-/// The minimum time to live of a lock. With less, the lock would be lost in every leader change.
+/// The minimum time to live of a key that is renewed. With less, it would expire in every leader change.
 const TTL_MIN: Duration = Duration::from_secs(1);
 
 const HELP: &str = "ENVIRONMENT OF THE COMMAND:
@@ -42,24 +42,30 @@ pub(crate) struct Lock {
         long,
         value_name = "DURATION",
         default_value = "15s",
-        parse(try_from_str = ttl),
+        parse(try_from_str = renewed_ttl),
         allow_hyphen_values = true
     )]
     pub(crate) ttl: Duration,
+    /// Name of the holder, such as its address. The key holds this label, a space and a random suffix
+    /// [default: pid PID on HOST]
+    #[structopt(long, value_name = "TEXT")]
+    pub(crate) label: Option<String>,
     /// Exit 1 if the lock is held [default: wait for it, for at most --timeout if that is given]
     #[structopt(long)]
     pub(crate) no_wait: bool,
     /// Exit with N instead of 1 if the lock is held, to tell that from a failure of the command [default: 1]
     #[structopt(long, value_name = "N", parse(try_from_str = status), allow_hyphen_values = true)]
     pub(crate) conflict_exit_code: Option<u8>,
+    #[structopt(flatten)]
+    pub(crate) db: Db,
     /// Program to run, and its arguments
     #[structopt(value_name = "COMMAND", parse(from_os_str), required = true, last = true)]
     pub(crate) command: Vec<OsString>,
 }
 
-fn ttl(text: &str) -> Result<Duration, String> {
+pub(super) fn renewed_ttl(text: &str) -> Result<Duration, String> {
     Some(Duration::from_millis(ttl_ms(text)?)).filter(|ttl| *ttl >= TTL_MIN).ok_or_else(|| {
-        format!("invalid time to live `{text}`: a lock needs at least 1s, so that it can be renewed")
+        format!("invalid time to live `{text}`: use at least 1s, so that the key can be renewed")
     })
 }
 

@@ -254,6 +254,7 @@ fn a_time_to_live_without_a_unit_or_out_of_range_is_rejected_with_the_reason() {
             "expire k T",
             "incr k --ttl T",
             "lock k --ttl T -- true",
+            "register k v --ttl T -- true",
         ] {
             let message = refusal(&format!("haystackctl {}", command.replace('T', text))).message;
             assert!(message.contains(problem), "{command} {text}: {message}");
@@ -296,10 +297,14 @@ fn invalid_delete_watch_and_lock_arguments_fail_and_lock_passes_flags_to_its_com
         "lock k",
         "lock k --conflict-exit-code 256 -- true",
         "lock k --ttl 10ms -- true",
+        "register k -- true",
+        "register k v",
+        "register k v --ttl 10ms -- true",
     ] {
         assert_eq!(refusal(&format!("haystackctl {line}")).exit, Exit::Usage, "{line}");
     }
     assert!(refusal("haystackctl lock k sleep 1").message.contains("put `--` before the command"));
+    assert!(refusal("haystackctl register k v sleep 1").message.contains("register KEY VALUE -- sleep"));
     let (Command::Lock(lock), options) = asked("haystackctl lock k --ttl 2s -- ls -h --json -- x") else {
         panic!("no lock")
     };

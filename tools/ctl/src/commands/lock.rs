@@ -1,23 +1,16 @@
 //! `lock`: runs a command while holding a named lock.
 
 mod descendants;
-mod relay;
 mod supervisor;
 
 use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::thread;
 use std::time::Duration;
 
 use haystack_client::{BlockingClient, BlockingLockGuard, ClientError, LockOptions};
-use haystack_signals::{TERMINATING, die_of, is_ignored, take_over};
-use rustix::process::Signal;
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::exfiltrator::WithRawSiginfo;
-use signal_hook::iterator::{Signals, SignalsInfo};
 
+use super::child::{self, Caught};
 use crate::cli::Lock;
 use crate::clock::uptime;
 use crate::context::{Context, DEFAULT_TIMEOUT, say, say_contact};
@@ -25,9 +18,6 @@ use crate::failure::{Exit, Failure};
 use crate::{output, platform};
 pub(crate) use supervisor::run_if_helper;
 use supervisor::{Order, Outcome, Schedule, Supervisor};
-
-/// The interval between checks for a signal while waiting for the lock's release.
-const RELEASE_POLL: Duration = Duration::from_secs(1);
 
 /// Acquires the lock, runs the command, releases the lock, and exits this process with the command's status.
 ///
@@ -83,10 +73,7 @@ pub(crate) fn lock(asked: &Lock, context: &Context) -> Result<Exit, Failure> {
         }
     };
     release(guard, &name, asked.ttl);
-    if was_interrupted && status == 128 + SIGINT {
-        die_of(SIGINT);
-    }
-    std::process::exit(status)
+    child::exit(status, was_interrupted)
 }
 
 fn acquire(
@@ -94,9 +81,10 @@ fn acquire(
     asked: &Lock,
     context: &Context,
 ) -> Result<BlockingLockGuard, ClientError> {
-    let host = rustix::system::uname();
-    let label = format!("pid {} on {}", std::process::id(), host.nodename().to_string_lossy());
-    let name = asked.name.as_bytes();
+    let label = asked.label.clone().unwrap_or_else(|| {
+        format!("pid {} on {}", std::process::id(), rustix::system::uname().nodename().to_string_lossy())
+    });
+    let name = &asked.db.key(&asked.name);
     let options = LockOptions::new().ttl(asked.ttl).label(label);
     // Try without waiting first, so that an unreachable cluster is reported as an error. The waiting call below keeps
     // retrying through outages.
@@ -104,7 +92,7 @@ fn acquire(
         Err(ClientError::LockHeld { owner, .. }) if !asked.no_wait => {
             say(&format!(
                 "waiting for the lock {}, which is held by {}",
-                output::quoted(name),
+                output::quoted(asked.name.as_bytes()),
                 holder(&owner)
             ));
             // `--timeout` bounds the whole wait for the lock and may be long. Cap the timeout per request, so that an
@@ -116,26 +104,13 @@ fn acquire(
     }
 }
 
-/// Releases the lock. Stops waiting for confirmation on a signal, or after `ttl`, when the lock has expired anyway.
-/// `--timeout` alone could make the wait far longer.
 fn release(guard: BlockingLockGuard, name: &str, ttl: Duration) {
-    let (sender, released) = sync_channel(1);
-    thread::spawn(move || sender.send(guard.release()));
-    let start = uptime();
-    let mut signals = Signals::new([SIGINT, SIGTERM]).ok();
-    let result = loop {
-        let result = released.recv_timeout(RELEASE_POLL);
-        let is_stopped = signals.as_mut().is_some_and(|signals| signals.pending().count() > 0);
-        if !matches!(result, Err(RecvTimeoutError::Timeout)) || is_stopped || uptime() >= start + ttl {
-            break result;
-        }
-    };
-    match result {
-        Ok(Ok(())) => {}
-        Ok(Err(ClientError::LockLost)) => {
+    match child::clean_up(ttl, || guard.release()) {
+        Some(Ok(())) => {}
+        Some(Err(ClientError::LockLost)) => {
             say(&format!("warning: the lock {name} was lost as the command ended"))
         }
-        Ok(Err(error)) if error.ticket().is_none() => {
+        Some(Err(error)) if error.ticket().is_none() => {
             say(&format!("warning: cannot release the lock {name}, which expires within {ttl:?}: {error}"))
         }
         _ => say(&format!(
@@ -157,32 +132,23 @@ fn run(guard: &BlockingLockGuard, asked: &Lock) -> io::Result<(Option<Outcome>, 
         let now = uptime();
         Schedule::new(now + guard.remaining(), asked.ttl)
     };
-    let (ignored, caught): (Vec<i32>, _) = TERMINATING.iter().partition(|signal| is_ignored(**signal));
-    let mut signals = SignalsInfo::<WithRawSiginfo>::new(caught)?;
-    take_over(&TERMINATING);
     platform::adopt_orphans()?;
-    let mut supervisor = Supervisor::start(&asked.command, guard.fencing_token())?;
-    // Catch ignored signals only after the spawn, so that the command inherits them as ignored. They are still
-    // forwarded, since the command may install its own handlers.
-    ignored.into_iter().try_for_each(|signal| signals.add_signal(signal))?;
-    let mut was_interrupted = false;
+    let (mut signals, mut supervisor) =
+        Caught::around(|| Supervisor::start(&asked.command, guard.fencing_token()))?;
     loop {
         if guard.remaining() == Duration::ZERO {
             supervisor.stop();
         } else {
             supervisor.send(Order::Renewed(schedule()));
         }
-        for info in signals.pending() {
-            let is_from_terminal = Signal::from_named_raw(info.si_signo)
-                .is_some_and(|signal| platform::is_from_terminal(signal, info.si_code));
-            was_interrupted |= is_from_terminal;
-            supervisor.send(Order::Signal { signal: info.si_signo, is_from_terminal });
+        for (signal, is_from_terminal) in signals.take() {
+            supervisor.send(Order::Signal { signal, is_from_terminal });
         }
         if supervisor.has_exited() {
             break;
         }
     }
-    was_interrupted |= signals.pending().any(|info| platform::is_from_terminal(Signal::INT, info.si_code));
+    let was_interrupted = signals.was_interrupted();
     let outcome =
         supervisor.outcome().or_else(|| (!schedule().stop(BTreeSet::new())).then_some(Outcome::Survived));
     Ok((outcome, was_interrupted))

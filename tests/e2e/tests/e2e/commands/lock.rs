@@ -50,6 +50,19 @@ fn lock_serializes_commands_with_rising_tokens_and_forwards_stdin_and_status() {
 }
 
 #[test]
+fn lock_publishes_its_label_in_the_chosen_database() {
+    let cluster = &cluster();
+    let mut leader =
+        spawn(&mut lock(cluster, "leader --label 10.0.0.7:80 --db 5 --ttl 1h", "echo ready; read line"));
+    leader.out.next();
+    assert_eq!(ok(cluster, "get leader --db 5").split_once(' ').unwrap().0, "10.0.0.7:80");
+    fails(cluster, "lock leader --db 5 --no-wait -- true", 1, "the lock `leader` is held by `10.0.0.7:80`;");
+    ok(cluster, "lock leader --no-wait -- true");
+    type_in(&mut leader, "\n");
+    leader.expect_exit(0);
+}
+
+#[test]
 fn lock_forwards_signals_and_kills_the_children_of_a_terminated_command() {
     let cluster = &cluster();
     let script = "trap 'echo usr1' USR1; sleep 600 & echo ready; wait; wait";

@@ -23,15 +23,14 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags, recvmsg, sendmsg,
 };
-use rustix::process::{Pid, WaitOptions, WaitStatus, getpid, getppid, setsid, wait};
+use rustix::process::{Pid, WaitOptions, getpid, getppid, setsid, wait};
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGCHLD, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
 use super::descendants;
-use super::relay::Relay;
 use crate::clock::uptime;
-use crate::context::say;
+use crate::commands::child::{Relay, cannot_run, reap, shell_status};
 use crate::platform;
 
 /// The first command-line argument that makes this program run as the supervisor.
@@ -221,12 +220,11 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
         }
         if let Some(status) = reap(command) {
             drop(relay);
-            let signal = status.terminating_signal();
             // An interrupted script leaves its children behind, which must not go on without the lock.
-            if (was_asked_to_end || signal.is_some()) && !schedule.stop(known) {
+            if (was_asked_to_end || status.signaled()) && !schedule.stop(known) {
                 return Ok(Outcome::Survived);
             }
-            return Ok(Outcome::Exited(status.exit_status().unwrap_or(128 + signal.unwrap_or(0))));
+            return Ok(Outcome::Exited(shell_status(status)));
         }
         relay.forward(schedule.term_at);
         let left = schedule.term_at.saturating_sub(uptime());
@@ -287,13 +285,6 @@ fn listen(socket: UnixStream) -> io::Result<Receiver<Event>> {
     Ok(events)
 }
 
-/// Collects the children that have exited, and returns the command's status if it is among them.
-fn reap(command: Pid) -> Option<WaitStatus> {
-    std::iter::from_fn(|| wait(WaitOptions::NOHANG).ok()?)
-        .find(|(pid, _)| *pid == command)
-        .map(|(_, status)| status)
-}
-
 /// Replaces this process with the command. The setup runs in this helper process because running it between `fork` and
 /// `exec` would require `unsafe` code.
 fn execute(mut args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
@@ -306,6 +297,5 @@ fn execute(mut args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
         Ok(()) => io::Error::other("its supervisor has exited"),
         Err(error) => error,
     };
-    say(&format!("cannot run `{}`: {error}", program.display()));
-    Some(ExitCode::from(if error.kind() == ErrorKind::NotFound { 127 } else { 126 }))
+    Some(ExitCode::from(cannot_run(&program, &error)))
 }

@@ -52,7 +52,7 @@ impl Output {
 fn outputs() -> Vec<Output> {
     vec![
         output::<FailureJson>("Failure").note("Any command prints this object when it fails, unless its command line is invalid."),
-        output::<()>("completions, kubernetes, lock").note("The command prints JSON only for a failure."),
+        output::<()>("completions, kubernetes, lock, register").note("The command prints JSON only for a failure."),
         // Keys
         output::<get::GetJson>("get").note("For a collection, the command prints one object for each part."),
         output::<write::PutJson>("put"),

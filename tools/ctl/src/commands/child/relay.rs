@@ -37,7 +37,7 @@ struct Pending {
     due: Duration,
 }
 
-pub(super) struct Relay {
+pub(crate) struct Relay {
     command: Pid,
     group: Pid,
     witness: Option<Witness>,
@@ -48,12 +48,12 @@ pub(super) struct Relay {
 impl Relay {
     /// Starts the relay and its witness. The caller must still be in the command's process group. Returns by the
     /// [`uptime`] `deadline`.
-    pub(super) fn start(command: i32, deadline: Duration) -> Self {
+    pub(crate) fn start(command: i32, deadline: Duration) -> Self {
         let witness = Witness::start(deadline).ok();
         Self { command: Pid::from_raw(command), group: getpgrp(), witness, pending: Vec::new() }
     }
 
-    pub(super) fn push(&mut self, signal: i32, is_from_terminal: bool) {
+    pub(crate) fn push(&mut self, signal: i32, is_from_terminal: bool) {
         match self.pending.iter_mut().find(|pending| pending.signal == signal) {
             Some(pending) => pending.count += 1,
             None => self.pending.push(Pending {
@@ -65,8 +65,13 @@ impl Relay {
         }
     }
 
+    /// The [`uptime`] at which to call [`Self::forward`], if a signal is pending.
+    pub(crate) fn next_due(&self) -> Option<Duration> {
+        self.pending.first().map(|pending| pending.due)
+    }
+
     /// Forwards the signals that are due. The command must not have been reaped. Returns by the [`uptime`] `deadline`.
-    pub(super) fn forward(&mut self, deadline: Duration) {
+    pub(crate) fn forward(&mut self, deadline: Duration) {
         for pending in self.pending.extract_if(.., |pending| pending.due <= uptime()) {
             let was_witnessed = self.witness.as_mut().is_some_and(|witness| witness.take(&pending, deadline));
             // The command received the signal only if it is still in this process group. Programs such as `timeout`
