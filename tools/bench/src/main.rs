@@ -20,6 +20,7 @@ mod cache;
 mod chart;
 mod client;
 mod closed_loop;
+mod coordination;
 mod fill;
 mod hosts;
 mod interrupt;
@@ -78,6 +79,8 @@ enum Command {
     Redis(redis_port::Options),
     /// Compare the Redis port with Valkey or Redis in three zones, with delayed packets and syncs; needs root
     Zones(zones::Options),
+    /// Compare watches and locks with etcd's in the same zones; needs root, etcd 3 and strace
+    Coordination(coordination::Options),
     /// Measure BullMQ's drain and large values, and their cost to other clients; needs Valkey or Redis
     Backlog(backlog::Options),
     /// Compare a large store with Valkey or Redis: checkpoints, restarts, backups and flushes; or let it grow to five nodes
@@ -154,6 +157,7 @@ fn run(command: Command) -> Fallible<()> {
         Command::Large(options) => large::run(&options),
         Command::Redis(options) => redis_port::run(&options),
         Command::Zones(options) => zones::run(&options),
+        Command::Coordination(options) => coordination::run(&options),
         Command::Backlog(options) => backlog::run(&options),
         Command::Cache(options) => cache::run(&options),
         Command::CacheDisk(options) => cache::disk::run(&options),

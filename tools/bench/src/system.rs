@@ -56,6 +56,8 @@ pub(crate) struct Setup {
     pub(crate) disk_mib: Option<NonZeroU32>,
     /// Further lines of the daemons' configuration file.
     pub(crate) settings: String,
+    /// The words of a command through which each daemon runs.
+    pub(crate) wrapper: Vec<String>,
 }
 
 impl Setup {
@@ -63,7 +65,15 @@ impl Setup {
     pub(crate) fn new(dir: impl AsRef<Path>, port: impl Into<Option<u16>>) -> Self {
         let dir = dir.as_ref().to_owned();
         let port = port.into();
-        Self { hosts: Hosts::Loopback, servers: HOSTS, dir, port, disk_mib: None, settings: String::new() }
+        Self {
+            hosts: Hosts::Loopback,
+            servers: HOSTS,
+            dir,
+            port,
+            disk_mib: None,
+            settings: String::new(),
+            wrapper: Vec::new(),
+        }
     }
 
     /// One server on loopback.

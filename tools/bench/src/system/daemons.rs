@@ -53,6 +53,7 @@ impl Daemons {
                     .into_iter()
                     .flat_map(|mib| on_new_disk(&daemons.cluster.state_dir(name), mib)),
             );
+            words.extend_from_slice(&daemons.setup.wrapper);
             daemons.cluster.wrap(name, &Vec::from_iter(words.iter().map(String::as_str)));
             daemons.cluster.start(name);
         }
@@ -198,6 +199,11 @@ impl Daemons {
             return Err(format!("the cluster holds only {found} of {records} records").into());
         }
         Ok(())
+    }
+
+    /// The options of a client of the library.
+    pub(crate) fn options(&self) -> Options {
+        self.cluster.client()
     }
 
     /// The configuration of a native client.
