@@ -18,6 +18,7 @@ mod inputs;
 mod lagging;
 mod large;
 mod latches;
+mod lock_queues;
 mod machine;
 mod merged;
 mod outputs;

@@ -85,6 +85,7 @@ impl Work {
             Self::Request(Request::Write(write)) => of_key(write.key()),
             Self::Request(Request::Get { key, .. }) | Self::Forward(Forward { key, .. }) => of_key(key),
             Self::Request(Request::Add(write)) => of_key(&write.key),
+            Self::Request(Request::Query(Query::AwaitRelease { key, .. })) => of_key(key),
             Self::Request(Request::Flush(flush)) => Some(single(flush.slot)),
             Self::Request(Request::Resolve(ticket, _)) | Self::Fence(ticket, _) => of_key(&ticket.key),
             Self::Request(Request::Query(Query::Census { slot })) => Some(single(*slot)),
@@ -150,9 +151,13 @@ impl Work {
     /// Whether the request is a read for which the leader must prove that it still leads.
     pub(super) const fn needs_confirmation(&self) -> bool {
         match self {
-            Self::Request(Request::Query(query)) => {
-                !matches!(query, Query::Watch { .. } | Query::ChangesTyped { .. } | Query::Wait { .. })
-            }
+            Self::Request(Request::Query(query)) => !matches!(
+                query,
+                Query::Watch { .. }
+                    | Query::ChangesTyped { .. }
+                    | Query::Wait { .. }
+                    | Query::AwaitRelease { .. }
+            ),
             Self::Request(
                 Request::Get { stale: false, .. }
                 | Request::Scan { .. }

@@ -437,6 +437,14 @@ pub enum Query {
         /// How long the leader may hold the request.
         wait_ms: u32,
     },
+    /// Queues for a [named lock](crate::named_lock). Answered by [`Response::Woken`], with position 0 once the client
+    /// should try to take the lock. A leader of a release before feature level 9 refuses it as `Malformed`.
+    AwaitRelease {
+        /// The lock's key.
+        key: Bytes,
+        /// How long the leader may hold the request.
+        wait_ms: u32,
+    },
     /// Counts a partition's keys. Answered by [`Response::Count`].
     Count {
         /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.

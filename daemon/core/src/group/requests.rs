@@ -26,6 +26,7 @@ use super::blocked::Blocked;
 use super::context::Context;
 use super::guards::Guards;
 use super::latches::{Attempt, Latches, Work, Writer, resubmit};
+use super::lock_queues::LockQueues;
 use super::merged::writes_watched_key;
 use super::prefetch::prefetch_reads;
 use super::proposals::{Proposal, Proposals};
@@ -131,6 +132,7 @@ pub(super) struct Requests {
     guards: Option<Box<Guards>>,
     pub(super) watchers: Watchers,
     waits: Waits,
+    lock_queues: LockQueues,
     /// `None` unless clients cache keys.
     trackers: Option<Box<Trackers>>,
     /// The indexes of this leader's `Subscribe` entries. Applied entries are dropped when another entry is added.
@@ -155,6 +157,7 @@ impl Requests {
             latches: None,
             guards: None,
             waits,
+            lock_queues: LockQueues::default(),
             trackers: None,
             watchers,
             subscribes: VecDeque::new(),
@@ -205,6 +208,14 @@ impl Requests {
             Ok(Query::Wait { keys, wait_ms }) => {
                 if let Err(refusal) =
                     self.waits.on_wait(cx, &mut self.waiting, (reply_to, id), &keys, wait_ms)
+                {
+                    return cx.refuse(reply_to, id, refusal);
+                }
+                self.keep_journal(cx.replica);
+            }
+            Ok(Query::AwaitRelease { key, wait_ms }) => {
+                if let Err(refusal) =
+                    self.lock_queues.on_await(cx, &mut self.waiting, (reply_to, id), &key, wait_ms)
                 {
                     return cx.refuse(reply_to, id, refusal);
                 }
@@ -487,6 +498,7 @@ impl Requests {
             self.subscribes.drain(..self.subscribes.len() - pending);
             self.subscribes.push_back(index);
         }
+        self.lock_queues.handle_append(cx, &mut self.waiting, command);
         let CommitOptions { is_merged, is_immediate, is_draining, .. } = options;
         // The log lacks the guard, so only the client can submit the call again if its entry meets a lock.
         let is_immediate = is_immediate || guard.is_some();
@@ -721,17 +733,21 @@ impl Requests {
     #[inline]
     pub(super) fn wake(&mut self, cx: &mut Context<'_>) {
         self.watchers.wake(cx, &mut self.waiting);
-        if self.trackers.is_some() || cx.replica.store().is_some_and(|store| store.rows().journal.is_some()) {
+        if self.trackers.is_some()
+            || !self.lock_queues.is_empty()
+            || cx.replica.store().is_some_and(|store| store.rows().journal.is_some())
+        {
             self.read_journal(cx);
         }
     }
 
-    /// Passes the store's list of changed keys to the `Wait` queries and the trackers.
+    /// Passes the store's list of changed keys to the `Wait` queries, the locks' queues and the trackers.
     fn read_journal(&mut self, cx: &mut Context<'_>) {
         let Machine::Data(store) = &mut cx.replica.machine else { return };
         // Nobody knows what has changed in a store without a journal. It is new to the trackers, or has replaced the one they knew.
         let mut journal = store.rows_mut().journal.take().unwrap_or_else(|| Box::new(Journal::with_gap()));
         self.waits.wake(cx, &mut self.waiting, &journal);
+        self.lock_queues.wake(cx, &mut self.waiting, &journal);
         if let Some(trackers) = &mut self.trackers {
             trackers.report_changes(cx, &mut self.waiting, &journal);
         }
@@ -743,13 +759,14 @@ impl Requests {
         self.keep_journal(cx.replica);
     }
 
-    /// Makes the store list the changes that the `Wait` queries and the trackers need, and no others.
+    /// Makes the store list the changes that the `Wait` queries, the locks' queues and the trackers need, and no others.
     fn keep_journal(&self, replica: &mut Replica) {
         let Machine::Data(store) = &mut replica.machine else { return };
-        if self.trackers.is_none() && self.waits.is_empty() {
+        let lists_all = self.trackers.is_some() || !self.lock_queues.is_empty();
+        if !lists_all && self.waits.is_empty() {
             store.rows_mut().journal = None;
         } else {
-            store.rows_mut().journal.get_or_insert_default().lists_all = self.trackers.is_some();
+            store.rows_mut().journal.get_or_insert_default().lists_all = lists_all;
         }
     }
 
@@ -784,6 +801,10 @@ impl Requests {
                     self.waits.remove(ticket, &hashes);
                     self.on_read(cx, reply_to, id, Target::WaitTimeout);
                 }
+                Awaited::Release(key) => {
+                    self.lock_queues.remove(&key, ticket);
+                    self.on_read(cx, reply_to, id, Target::WaitTimeout);
+                }
                 Awaited::Invalidation => _ = self.on_read(cx, reply_to, id, Target::WaitTimeout),
             }
         }
@@ -794,6 +815,7 @@ impl Requests {
         earliest([
             self.waiting.poll_timeout(),
             self.blocked.poll_timeout(),
+            self.lock_queues.poll_timeout(),
             self.latches.as_ref().and_then(|latches| latches.poll_timeout()),
             self.trackers.as_ref().map(|trackers| trackers.poll_timeout()),
         ])
@@ -832,7 +854,7 @@ impl Requests {
         for waiter in self.waiting.drain() {
             replica.refuse(waiter.reply_to, waiter.id, why.clone(), sink);
         }
-        (self.blocked, self.watchers, self.waits, self.trackers) = Default::default();
+        (self.blocked, self.watchers, self.waits, self.lock_queues, self.trackers) = Default::default();
     }
 }
 

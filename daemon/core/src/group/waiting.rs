@@ -1,4 +1,4 @@
-//! The table of the requests that wait at a leader for an event: blocked reads, watches, `Wait` queries and trackers' polls.
+//! The table of the requests that wait at a leader for an event: blocked reads, watches and other long polls.
 //!
 //! The table alone knows their clients and their deadlines. The components that recognize the events only keep tickets, and
 //! a request is answered when it leaves the table, so never twice.
@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Pattern, Response, WATCH_WAIT_MAX_MS};
 
@@ -28,6 +29,8 @@ pub(super) enum Awaited {
     Change(Pattern),
     /// A [`Wait` query](super::waits) waits for a new version of one of the keys with these hashes.
     Version(Vec<u64>),
+    /// A client [waits](super::lock_queues) for the named lock with this key.
+    Release(Bytes),
     /// The poll of a [tracker](super::trackers) waits for an invalidation.
     Invalidation,
 }

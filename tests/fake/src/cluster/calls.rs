@@ -127,6 +127,7 @@ impl GroupState {
             }
             Query::Observe { .. }
             | Query::Wait { .. }
+            | Query::AwaitRelease { .. }
             | Query::Count { .. }
             | Query::ListTyped { .. }
             | Query::ListFlushable { .. }

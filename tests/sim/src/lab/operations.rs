@@ -1,6 +1,8 @@
 //! Directed schedules for expiry, transactions, prefixes and watches. Each must pass with any seed.
 
 pub(crate) mod backups;
+#[cfg(test)]
+mod handovers;
 pub(crate) mod large_commits;
 pub(crate) mod outages;
 

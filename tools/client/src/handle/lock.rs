@@ -132,7 +132,7 @@ impl Client {
     /// Acquires the lock `name`, which is a key with a time to live that no cache rule evicts. It needs the rights to read
     /// and to write.
     ///
-    /// Waiters watch the key and are not served in order. Locks are not reentrant. Dropping the future cancels the
+    /// A release wakes one waiter, in no guaranteed order. Locks are not reentrant. Dropping the future cancels the
     /// wait, and releases the lock if it was just acquired.
     ///
     /// # Errors

@@ -2,7 +2,8 @@
 //!
 //! A transaction creates the key if it is absent, and the log index of that write is the fencing token. The holder renews
 //! the deadline on condition that the version is unchanged. It counts the time to live from when it *sent* the last
-//! successful renewal, so its own view of the lock ends first. Waiters watch the key.
+//! successful renewal, so its own view of the lock ends first. Waiters queue at the leader, which wakes one of them at
+//! each release (daemon/core/src/group/lock_queues.rs).
 
 use std::time::Duration;
 
@@ -10,13 +11,12 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::Version;
 use haystack_wire::message::data::{
-    Action, Condition, EventKind, Expiry, Item, Op, OpResult, Pattern, Test, Transaction, Verdict,
+    Action, Condition, Expiry, Item, Op, OpResult, Query, Response, Test, Transaction, Verdict,
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::time::earliest;
 
 use super::task::{RETRY_PAUSE, Tag, TaskError, is_transient};
-use super::watcher::Watcher;
 use super::{Answer, Form, Invalid, Request};
 use crate::error::{Error, Ticket};
 
@@ -30,6 +30,10 @@ const MARGIN: Duration = Duration::from_millis(2);
 /// Acquisition fails after this many replies that arrived too late to leave time for a renewal. Otherwise the lease
 /// would block other clients indefinitely with a lock that it cannot use.
 const SLOW_ANSWERS_MAX: u32 = 8;
+/// How long a leader may hold a waiter's request. This bounds how long a silently failed leader goes unnoticed.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// The pause between attempts while this client cannot queue, as at a leader of the previous release.
+const UNQUEUED_PAUSE: Duration = Duration::from_millis(200);
 
 /// The state of a [`Lease`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,9 +84,8 @@ pub struct Lease {
     in_flight: Option<InFlight>,
     /// When the next request is due.
     due: Option<Instant>,
-    watcher: Option<Watcher>,
-    /// The watcher's pending request, as the lease's tag and the watcher's own tag.
-    watching: Option<(Tag, Tag)>,
+    /// While this lease waits for another holder: when that holder's key expires unless it is renewed.
+    occupied_until: Option<Instant>,
     next_tag: Tag,
     last_error: Option<Error>,
 }
@@ -97,6 +100,7 @@ struct InFlight {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Acquire,
+    Await,
     Fence,
     Renew,
     Release,
@@ -131,8 +135,7 @@ impl Lease {
             slow_answers: 0,
             in_flight: None,
             due: Some(Instant::ZERO),
-            watcher: None,
-            watching: None,
+            occupied_until: None,
             next_tag: 0,
             last_error: None,
         })
@@ -154,10 +157,10 @@ impl Lease {
         self.last_error.as_ref()
     }
 
-    /// Whether the cluster is responding. False while any failed request is being retried, including the watch that
+    /// Whether the cluster is responding. False while any failed request is being retried, including one that
     /// waits for another holder to release the lock.
     pub fn has_contact(&self) -> bool {
-        self.last_error.is_none() && self.watcher.as_ref().is_none_or(Watcher::has_contact)
+        self.last_error.is_none()
     }
 
     /// Stops acquiring or holding the lock, and deletes the key if this lease owns it. Keep driving the lease until its
@@ -166,28 +169,24 @@ impl Lease {
         if !matches!(self.state, LeaseState::Acquiring | LeaseState::Held { .. } | LeaseState::Lost) {
             return;
         }
-        // Forget a renewal in flight, which is harmless if applied late. Wait for an acquisition, which could otherwise
-        // create the key after the release.
-        self.in_flight = self.in_flight.filter(|request| request.step != Step::Renew);
+        // Forget a wait or a renewal in flight, which is harmless if applied late. Wait for an acquisition, which could
+        // otherwise create the key after the release.
+        self.in_flight = self.in_flight.filter(|request| !matches!(request.step, Step::Await | Step::Renew));
         let is_clean = !self.may_own && self.in_flight.is_none();
         self.enter(if is_clean { LeaseState::Released } else { LeaseState::Releasing });
         self.due = (!is_clean).then_some(Instant::ZERO);
     }
 
     /// Takes the next request to submit.
-    pub fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(Tag, Request)> {
+    pub fn poll_request(&mut self, _map: &PartitionMap, now: Instant) -> Option<(Tag, Request)> {
         self.check_validity(now);
+        if self.in_flight.is_some() {
+            return None;
+        }
+        self.due.take_if(|due| *due <= now)?;
+        let (step, request) = self.next_step(now);
         let tag = self.next_tag;
-        let request = if self.in_flight.is_none() && self.due.is_some_and(|due| due <= now) {
-            let (step, request) = self.next_step();
-            self.in_flight = Some(InFlight { tag, step, sent: now });
-            self.due = None;
-            request
-        } else {
-            let (inner, request) = self.watcher.as_mut()?.poll_request(map, now)?;
-            self.watching = Some((tag, inner));
-            request
-        };
+        self.in_flight = Some(InFlight { tag, step, sent: now });
         self.next_tag += 1;
         Some((tag, request))
     }
@@ -195,9 +194,6 @@ impl Lease {
     /// Handles the outcome of a request.
     pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
         self.check_validity(now);
-        if let Some((_, inner)) = self.watching.take_if(|(own, _)| *own == tag) {
-            return self.on_watched(inner, outcome, now);
-        }
         let Some(InFlight { step, sent, .. }) = self.in_flight.take_if(|request| request.tag == tag) else {
             return;
         };
@@ -206,6 +202,11 @@ impl Lease {
             (_, Err(error)) => self.on_error(step, error, now),
             (Step::Fence, Ok(_)) => {
                 self.unknown = None;
+                self.due = Some(now);
+            }
+            (Step::Await, Ok(Answer::Response(Response::Woken(woken)))) => {
+                // After a timeout, the lease goes on waiting, which writes nothing to the log.
+                self.occupied_until.take_if(|_| !woken.is_empty());
                 self.due = Some(now);
             }
             (Step::Release, Ok(_)) => self.enter(LeaseState::Released),
@@ -233,7 +234,7 @@ impl Lease {
     /// When to call [`poll_request`](Self::poll_request) and check the state again, unless an outcome arrives first.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let due = self.due.filter(|_| self.in_flight.is_none());
-        earliest([due, self.valid_until(), self.watcher.as_ref().and_then(Watcher::poll_timeout)])
+        earliest([due, self.valid_until()])
     }
 
     const fn valid_until(&self) -> Option<Instant> {
@@ -254,17 +255,20 @@ impl Lease {
         }
     }
 
-    /// Changes the state, and cancels the scheduled request and the watch.
+    /// Changes the state, and cancels the scheduled request and the wait.
     fn enter(&mut self, state: LeaseState) {
         self.state = state;
         self.due = None;
-        self.watcher = None;
-        self.watching = None;
+        self.occupied_until = None;
     }
 
-    fn next_step(&self) -> (Step, Request) {
+    fn next_step(&self, now: Instant) -> (Step, Request) {
         if let Some(ticket) = &self.unknown {
             return (Step::Fence, Request::Resolve(ticket.clone(), Form::Transaction));
+        }
+        if let Some(until) = self.occupied_until.filter(|until| now < *until) {
+            let wait_ms = until.saturating_since(now).min(WAIT_MAX).as_nanos().div_ceil(1_000_000) as u32;
+            return (Step::Await, Request::Query(Query::AwaitRelease { key: self.name.clone(), wait_ms }));
         }
         let expiry = Expiry::After(self.ttl.as_millis() as u64);
         let is_owner = Test::Value(self.owner.clone());
@@ -315,40 +319,19 @@ impl Lease {
             None => self.enter(LeaseState::Failed(TaskError::NotALock)),
             Some(_) if !self.waits => self.enter(LeaseState::Taken { owner: item.value }),
             Some(ms) => {
-                // Try again when the holder's key expires, unless a watch event has already scheduled a retry.
-                self.due.get_or_insert(now + Duration::from_millis(ms.min(LEASE_TTL_MAX_MS)));
-                self.watcher.take_if(|watcher| watcher.error().is_some());
-                self.watcher.get_or_insert_with(|| Watcher::new(Pattern::Key(self.name.clone())));
+                self.occupied_until = Some(now + Duration::from_millis(ms.min(LEASE_TTL_MAX_MS)));
+                self.due = Some(now);
             }
-        }
-    }
-
-    fn on_watched(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
-        let Some(watcher) = &mut self.watcher else { return };
-        let was_established = watcher.is_established();
-        watcher.handle_outcome(tag, outcome, now);
-        // The lock may have been released between the last try and the start of the watch.
-        let mut may_be_free = !was_established && watcher.is_established();
-        while let Ok(Some(event)) = watcher.poll_event() {
-            may_be_free |= !matches!(event.kind, EventKind::Put(_));
-        }
-        match watcher.error().cloned() {
-            None => {}
-            Some(TaskError::HistoryLost | TaskError::OtherCluster) => {
-                self.watcher = None;
-                may_be_free = true;
-            }
-            Some(error) => {
-                self.in_flight = None;
-                return self.enter(LeaseState::Failed(error));
-            }
-        }
-        if may_be_free {
-            self.due = Some(now);
         }
     }
 
     fn on_error(&mut self, step: Step, error: Error, now: Instant) {
+        self.occupied_until = None;
+        if step == Step::Await && (error == Error::Busy || !is_transient(&error)) {
+            // If the error concerns the lock itself, the next attempt reports it.
+            self.due = Some(now + UNQUEUED_PAUSE);
+            return;
+        }
         if step == Step::Acquire {
             self.may_own |= !error.is_definite();
             self.unknown = error.ticket().cloned();

@@ -210,9 +210,11 @@ impl Request {
     /// How long the leader may hold the request. Its deadline should allow for this on top of the usual timeout.
     pub fn wait(&self) -> Duration {
         match self {
-            Self::Query(Query::Watch { wait_ms, .. } | Query::Wait { wait_ms, .. }) => {
-                Duration::from_millis(u64::from(*wait_ms))
-            }
+            Self::Query(
+                Query::Watch { wait_ms, .. }
+                | Query::Wait { wait_ms, .. }
+                | Query::AwaitRelease { wait_ms, .. },
+            ) => Duration::from_millis(u64::from(*wait_ms)),
             Self::Track(request) => Duration::from_millis(request.wait_ms().into()),
             _ => Duration::ZERO,
         }

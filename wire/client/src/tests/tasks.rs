@@ -279,7 +279,7 @@ impl Locking {
                 _ => "release",
             },
             Request::Resolve(..) => "resolve",
-            Request::Query(_) => "watch",
+            Request::Query(_) => "await",
             Request::Backup(_) => "backup",
             other => panic!("a lease sent {other:?}"),
         };
@@ -319,20 +319,31 @@ fn a_lease_is_timed_from_sending_its_renewal_and_is_lost_if_a_renewal_is_late_or
 }
 
 #[test]
-fn a_lock_waiter_retries_when_its_watch_starts_and_when_the_lock_is_released_or_expires() {
+fn a_lock_waiter_retries_only_when_it_is_woken_or_the_lock_expires() {
+    let woken = |positions: &[u32]| Ok(Answer::Response(Response::Woken(positions.to_vec())));
     let mut lock = Locking::new(true);
-    lock.expect(0, "acquire", found("other", Some(2000)));
-    lock.expect(10, "watch", changes(9, Vec::new()));
-    let (first, _) = lock.poll(20).unwrap();
-    let (watch, _) = lock.poll(20).unwrap();
-    // The release event arrives before the reply to the acquisition.
-    let released = Event { key: "lock".into(), version: version(60), kind: EventKind::Deleted };
-    lock.0.handle_outcome(watch, changes(61, vec![released]), at(25));
-    lock.0.handle_outcome(first, found("other", Some(2000)), at(30));
-    lock.expect(30, "acquire", found("third", Some(500)));
-    assert_matches!((lock.poll(40), lock.poll(539)), (Some((_, "watch")), None));
-    lock.expect(540, "acquire", applied(70));
-    assert_matches!(lock.0.state(at(550)), LeaseState::Held { fencing_token: 70, .. });
+    lock.expect(0, "acquire", found("other", Some(60_000)));
+    lock.expect(10, "await", woken(&[]));
+    lock.expect(2010, "await", woken(&[0]));
+    lock.expect(2020, "acquire", found("third", Some(500)));
+    let (tag, request) = lock.0.poll_request(&lock.1, at(2030)).unwrap();
+    assert_matches!(request, Request::Query(Query::AwaitRelease { wait_ms: 500, .. }));
+    assert_eq!((lock.poll(2100), lock.0.poll_timeout()), (None, None));
+    lock.0.handle_outcome(tag, woken(&[]), at(2530));
+    lock.expect(2530, "acquire", applied(70));
+    assert_matches!(lock.0.state(at(2540)), LeaseState::Held { fencing_token: 70, .. });
+}
+
+#[test]
+fn a_lock_waiter_polls_a_leader_that_has_no_queues_and_gives_up_without_a_write() {
+    let mut lock = Locking::new(true);
+    lock.expect(0, "acquire", found("other", Some(60_000)));
+    lock.expect(10, "await", Err(Error::Refused(Refusal::Malformed)));
+    assert_eq!((lock.0.has_contact(), lock.0.poll_timeout()), (true, Some(at(220))));
+    lock.expect(220, "acquire", found("other", Some(60_000)));
+    assert_matches!(lock.poll(230), Some((_, "await")));
+    lock.0.release();
+    assert_eq!((lock.0.state(at(240)), lock.poll(240)), (LeaseState::Released, None));
 }
 
 #[test]

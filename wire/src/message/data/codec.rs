@@ -50,7 +50,7 @@ impl Kind {
     pub const fn of(bytes: &[u8]) -> Self {
         match bytes {
             [16..32 | 64, ..] => Self::Call,
-            [32..64 | 65 | 66, ..] => Self::Query,
+            [32..64 | 65..=67, ..] => Self::Query,
             _ => Self::Command,
         }
     }
@@ -228,6 +228,7 @@ tagged!(Query {
     50 => ChangesTyped { slots: Plain, history: Plain, pattern: Plain, from: Plain },
     65 => ListFlushable { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount },
     66 => Owner(id: Plain),
+    67 => AwaitRelease { key: KEY, wait_ms: Amount },
 });
 
 tagged!(Response {

@@ -19,6 +19,7 @@ mod counts;
 mod fairness;
 mod guards;
 mod large;
+mod lock_queues;
 mod options;
 mod scopes;
 mod trackers;

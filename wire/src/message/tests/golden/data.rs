@@ -303,6 +303,7 @@ fn wait_query_and_its_response_match_golden_bytes() {
     let keys = [None, Some(LogIndex(5))].map(|seen| AwaitedKey { key: text("k"), seen });
     let query = Query::Wait { keys: keys.into(), wait_ms: 1000 };
     check(&[(query, "2f 02 01 'k' 00 01 'k' 01 05 43e8")]);
+    check(&[(Query::AwaitRelease { key: text("k"), wait_ms: 1000 }, "43 01 'k' 43e8")]);
     check(&[(Response::Woken(vec![0, 3]), "0e 02 00 03")]);
 }
 

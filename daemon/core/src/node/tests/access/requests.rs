@@ -114,6 +114,7 @@ fn samples(key: &Bytes, partition: &Partition, session: SessionId) -> Samples {
         enveloped(stage_call(key(), Step::Keep).to_command()),
         command(&Query::Read { keys: wanted() }),
         command(&Query::Observe { keys: wanted() }),
+        command(&Query::AwaitRelease { key: key(), wait_ms: 0 }),
         command(&Query::Wait { keys: vec![AwaitedKey { key: key(), seen: None }], wait_ms: 0 }),
         command(&Query::List { slots, prefix: key(), after: None, limit: 1000, values: true }),
         command(&Query::ListTyped { slots, prefix: key(), after: None, limit: 1000, values: true }),
