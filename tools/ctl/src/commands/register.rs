@@ -47,6 +47,7 @@ pub(crate) fn register(asked: &Register, context: &Context) -> Result<Exit, Fail
         Err(failure) if !matches!(failure.exit, Exit::Unreachable | Exit::Unknown) => return Err(failure),
         result => keeper.report(result),
     }
+    keeper.registration.end_takeover();
     let (stop, stopped) = sync_channel(0);
     let keeping = thread::spawn(move || keeper.keep(start, &stopped));
     let (status, was_interrupted) = run(&asked.command)

@@ -1,6 +1,6 @@
 //! The writes that keep a registered key alive.
 //!
-//! The first write replaces whatever the key holds, so that a restarted service takes over at once. Every later one
+//! The first attempt replaces whatever the key holds, so that a restarted service takes over at once. Every later one
 //! requires the key to be absent, or to have the version that this registration wrote. An old process therefore never
 //! renews or deletes its successor's key, even if both have the same value. A renewal changes only the expiry, which
 //! keeps the version and which watchers do not see.
@@ -22,7 +22,7 @@ pub(super) struct Registration {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Claim {
-    /// No put has been applied yet.
+    /// The first attempt has not ended.
     First,
     Own(Version),
     /// The key has expired, or another client has changed it.
@@ -47,6 +47,13 @@ impl Registration {
         let outcome = client.txn(put).inspect_err(|error| self.unknown = error.ticket().cloned())?;
         self.claim = if outcome.succeeded { Claim::Own(outcome.at) } else { Claim::Lost };
         Ok(outcome.succeeded)
+    }
+
+    /// Ends the first attempt, also if that has failed. By the time the cluster answers, a successor may hold the key.
+    pub(super) fn end_takeover(&mut self) {
+        if self.claim == Claim::First {
+            self.claim = Claim::Lost;
+        }
     }
 
     /// Deletes the key, unless it holds another client's write.
@@ -142,6 +149,12 @@ mod tests {
         let successor = client.put("web", "same").unwrap();
         assert_eq!(registration.refresh(&client), Ok(false));
         registration.withdraw(&client).unwrap();
+        assert_eq!(client.get("web").unwrap().unwrap().version, successor);
+
+        // This one could not reach the cluster when it started.
+        let mut late = Registration::new("web".into(), "late".into(), Duration::from_secs(9));
+        late.end_takeover();
+        assert_eq!(late.refresh(&client), Ok(false));
         assert_eq!(client.get("web").unwrap().unwrap().version, successor);
     }
 }
