@@ -107,6 +107,8 @@ impl Client for RedisClient {
         while !acquire.query::<bool>(&mut self.connection)? {
             self.await_absence(name)?;
         }
+        // The other locks return a fencing token too.
+        cmd("HAYSTACK.TOKEN").arg(name).arg(&self.owner).exec(&mut self.connection)?;
         Ok(cmd("DELIFEQ").arg(name).arg(&self.owner).exec(&mut self.connection)?)
     }
 }
