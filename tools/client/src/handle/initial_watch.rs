@@ -64,7 +64,8 @@ impl InitialWatch {
                 Update::Changes(events.into_iter().map(Event::new).collect())
             }
             Ok(data::Update::Synced) => Update::Synced,
-            Err(ClientError::HistoryLost) => {
+            // A full restore may have replaced the cluster.
+            Err(ClientError::HistoryLost | ClientError::OtherCluster) => {
                 let watcher = Watcher::initial(self.pattern.clone()).with_types();
                 self.task = Owned::start(&self.client.shared, watcher, self.client.timeout, None);
                 Update::Reset

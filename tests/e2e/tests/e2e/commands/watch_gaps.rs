@@ -1,5 +1,7 @@
 //! A watcher also learns of changes that no client has made: by an event, or else by an error.
 
+use rustix::process::Signal;
+
 use super::restore::backup;
 use super::tokens::force_recovery;
 use super::watch::token;
@@ -36,6 +38,25 @@ fn a_full_restore_invalidates_the_tokens_of_both_clusters_and_a_prefix_restore_i
         let said = resumed.err.next();
         assert!(said.contains(phrase), "{said}");
     }
+}
+
+#[test]
+#[ignore = "tests/run e2e"]
+fn an_initial_watch_starts_over_in_a_cluster_that_was_restored_at_the_same_address() {
+    let mut cluster = Cluster::durable(1, &["--partitions=1"]);
+    ok(&cluster, "put k saved");
+    let file = backup(&cluster);
+    ok(&cluster, "put k lost");
+    let watch = spawn(&mut command(&cluster, "watch k --initial"));
+    assert_eq!([watch.out.next(), watch.out.next()], ["put\tk\tlost", "synced"]);
+    // The watch must not see the new cluster while that is empty.
+    watch.signal(Signal::STOP);
+    cluster.kill_all();
+    cluster.lose_disk("n1");
+    cluster.start_all();
+    run(&cluster, "restore -", &file, 0);
+    watch.signal(Signal::CONT);
+    assert_eq!([(); 3].map(|()| watch.out.next()), ["reset", "put\tk\tsaved", "synced"]);
 }
 
 #[test]
