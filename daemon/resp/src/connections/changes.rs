@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client_core::data::{Bookmark, Tag, Update};
 use haystack_commands::context::Context;
+use haystack_commands::locked::Locked;
 use haystack_commands::protocol::Reply;
 use haystack_wire::Instant;
 use haystack_wire::message::data::Pattern;
@@ -22,18 +23,21 @@ use super::failover::Failover;
 use super::memory::Memory;
 use super::session::Session;
 use crate::execution::backend::{self, Backend, Failure};
-use crate::execution::changes::{CatchUp, Ending, PrefixWatches};
+use crate::execution::changes::{CatchUp, Claim, Ending, Places, PrefixWatches, charged_bytes};
 
 /// How often a waiting call asks the leaders itself, while the shared watch cannot serve it.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The memory for each range of a cursor, while its call waits and while it catches up.
 const WAITING_RANGE_BYTES: usize = 64;
 const RUNNING_RANGE_BYTES: usize = 384;
+/// A cursor may have this many ranges beyond two for each partition, since the gateway's map may lack the latest splits.
+const SPARE_RANGES: usize = 64;
 
 /// What the steps of a call use.
 pub(super) struct Needs<'a> {
     pub(super) backend: &'a mut Backend,
     pub(super) watches: &'a mut PrefixWatches,
+    pub(super) places: &'a Locked<Places>,
     pub(super) blocking: &'a mut BlockedClients,
     pub(super) alarms: &'a mut Alarms,
     pub(super) memory: &'a Memory,
@@ -56,7 +60,11 @@ pub(crate) struct Call {
     arguments: Arguments,
     /// `None` while the call waits.
     catch_up: Option<CatchUp>,
+    /// `None` until the call begins.
+    claim: Option<Claim>,
     has_joined: bool,
+    /// The bytes of the reply's values for which the shared watch has reserved the memory.
+    pub(super) charged_bytes: usize,
     timer: Option<Instant>,
     /// The reply that `CLIENT UNBLOCK` has chosen, and its acknowledgement.
     unblocked: Option<(Reply, Acknowledgement)>,
@@ -70,7 +78,15 @@ impl Call {
         words: &[Bytes],
     ) -> Result<Self, Reply> {
         let arguments = Arguments::parse(now, session.user()?, context, words)?;
-        Ok(Self { arguments, catch_up: None, has_joined: false, timer: None, unblocked: None })
+        Ok(Self {
+            arguments,
+            catch_up: None,
+            claim: None,
+            has_joined: false,
+            charged_bytes: 0,
+            timer: None,
+            unblocked: None,
+        })
     }
 
     /// The call's memory while it catches up, or else while it waits.
@@ -96,6 +112,22 @@ impl Call {
 
     pub(super) fn unblock(&mut self, reply: Reply, ack: Acknowledgement) {
         self.unblocked = Some((reply, ack));
+    }
+
+    /// Admits the call, and runs it until it waits or ends.
+    pub(super) fn begin(&mut self, needs: &mut Needs) -> Option<End> {
+        let Some(map) = needs.backend.client.map() else { return Some(End::Failed(Failure::no_map())) };
+        // The work of a call grows with the square of its ranges. So many are forged, or from before a restore.
+        let ranges = self.arguments.bookmark.as_ref().map_or(0, Bookmark::ranges);
+        if ranges > 2 * map.partitions.len() + SPARE_RANGES {
+            return Some(End::Reply(syntax::reset()));
+        }
+        let claim = needs.places.write().claim(needs.backend.now, &self.arguments.prefix, map.nodes.len());
+        match claim {
+            Ok(claim) => self.claim = Some(claim),
+            Err(failure) => return Some(End::Failed(failure)),
+        }
+        self.run(needs, None)
     }
 
     /// Goes on after an answer, a change or a timer, until the call waits or ends.
@@ -153,6 +185,7 @@ impl Call {
         }
         let Some((events, next)) = needs.watches.read(prefix, bookmark, *count)? else { return Ok(None) };
         *bookmark = next;
+        self.charged_bytes = charged_bytes(&events);
         Ok(Some(if events.is_empty() { Vec::new() } else { vec![Update::Changes(events)] }))
     }
 
@@ -219,6 +252,9 @@ impl Call {
     /// Forgets a call that has ended, and returns whether its client has counted as blocked.
     pub(super) fn end(mut self, needs: &mut Needs, kept: &mut Vec<Acknowledgement>) -> bool {
         self.sleep(needs, None);
+        if self.claim.is_some() {
+            needs.places.write().renew(needs.backend.now, &self.arguments.prefix);
+        }
         kept.extend(self.unblocked.map(|(_, ack)| ack));
         if self.has_joined {
             let client = &needs.session.client;

@@ -35,6 +35,7 @@ use super::scripts::Scripts;
 use super::statistics::{CommandStats, LATENCY_BUCKETS, Latencies, Latency, Recent, SlowLog, Stats};
 use crate::execution::audience::SharedAudience;
 use crate::execution::backend::{ConnectionId, Tickets};
+use crate::execution::changes::Places;
 use crate::execution::cursors::Cursors;
 use crate::execution::reservations::Reservations;
 use crate::execution::threads::{AwaitedKeys, thread_of};
@@ -52,6 +53,7 @@ pub struct Pool {
     pub(super) reservations: Reservations,
     pub(super) scripts: Scripts,
     pub(super) cursors: Locked<Cursors>,
+    pub(super) watched_prefixes: Locked<Places>,
     pub(super) tickets: Locked<Tickets>,
     pub(super) overdue: Locked<Overdue>,
     pub(super) awaited_keys: AwaitedKeys,

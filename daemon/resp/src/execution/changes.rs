@@ -5,6 +5,7 @@
 //! wait, and a client that goes away leaves none behind.
 
 mod catch_up;
+mod places;
 mod shared;
 
 use haystack_client_core::data::{Answer, TaskError, Watcher};
@@ -13,7 +14,8 @@ use haystack_commands::protocol::Limit;
 use haystack_wire::ids::Slot;
 
 pub(crate) use self::catch_up::{CatchUp, Ending};
-pub(crate) use self::shared::PrefixWatches;
+pub(crate) use self::places::{Claim, Places};
+pub(crate) use self::shared::{PrefixWatches, charged_bytes};
 use super::backend::{Failure, Outcome};
 
 /// A reply ends with the page or the log entry that reaches this size.

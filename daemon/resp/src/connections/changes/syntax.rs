@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client_core::data::{Bookmark, TypedEvent, Update};
 use haystack_commands::context::{Context, integer};
-use haystack_commands::protocol::{Reply, SYNTAX, lowercase};
+use haystack_commands::limits::PATTERN_BYTES_MAX;
+use haystack_commands::protocol::{Limit, Reply, SYNTAX, lowercase};
 use haystack_wire::Instant;
 use haystack_wire::message::data::{EventKind, Pattern};
 
@@ -39,6 +40,11 @@ pub(super) struct Arguments {
 
 impl Arguments {
     pub(super) fn parse(now: Instant, user: &User, context: Context, words: &[Bytes]) -> Result<Self, Reply> {
+        if words[1].len() > PATTERN_BYTES_MAX {
+            let message =
+                format!("ERR the prefix is longer than {PATTERN_BYTES_MAX} bytes; watch a shorter one");
+            return Err(Limit::NameSize.error(message));
+        }
         let mut arguments = Self {
             context,
             prefix: context.database.key(&words[1]),

@@ -26,7 +26,7 @@ impl Connection {
             return Ok(());
         }
         self.arrival.begin_work(false);
-        self.step_changes(shared, Box::new(call), |call, needs| call.run(needs, None));
+        self.step_changes(shared, Box::new(call), Call::begin);
         Ok(())
     }
 
@@ -77,6 +77,7 @@ impl Connection {
         let mut needs = Needs {
             backend,
             watches,
+            places: &pool.watched_prefixes,
             blocking,
             alarms,
             memory,
@@ -88,11 +89,12 @@ impl Connection {
             self.running_bytes = call.bytes(call.is_running());
             return self.awaited = Some(Awaited::Changes(call));
         };
+        let charged_bytes = call.charged_bytes;
         if call.end(&mut needs, &mut clients.kept_acks) {
             self.discount_wait(shared.now);
         }
         match end {
-            End::Reply(reply) => self.reply_of_any_size(shared, reply),
+            End::Reply(reply) => self.reply_if_room(shared, reply, charged_bytes),
             End::Failed(failure) => self.fail(shared, &Form::Single, &failure),
             End::Closed => self.close(None),
         }

@@ -2,6 +2,8 @@
 //!
 //! A connection reserves memory only while it runs no command. Otherwise that command could wait for the reservation.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use haystack_commands::family::Access;
 use haystack_commands::limits::{ENCODED_BYTES_MIN, SHARED_BYTES_MIN};
@@ -15,7 +17,7 @@ use crate::connections::shared::Shared;
 use crate::connections::work::Form;
 use crate::execution::backend::Failure;
 use crate::execution::executor::{Disconnect, WRITTEN_WORD_BYTES};
-use crate::execution::reservations::{Wait, no_memory};
+use crate::execution::reservations::{Reservation, Wait, no_memory};
 use crate::execution::unit::Unit;
 
 /// A reservation grows by this fraction more than is needed, so that few commands of a transaction lock the budget.
@@ -154,9 +156,38 @@ impl Connection {
         if reply.size() < SHARED_BYTES_MIN {
             return self.reply(&reply);
         }
-        let mut chunks = reply.into_chunks(self.session.protocol);
         let own = self.intake.take().map(|intake| intake.reservation);
-        own.unwrap_or_else(|| shared.pool.reservations.open()).attach(&mut chunks);
+        let reservation = own.unwrap_or_else(|| shared.pool.reservations.open());
+        self.reply_within(shared, reply, reservation, usize::MAX);
+    }
+
+    /// Like [`Self::reply_of_any_size`], for a read that can fail instead of overdrawing the budget. Other reservations
+    /// cover `charged_bytes` of its values.
+    pub(super) fn reply_if_room(&mut self, shared: &mut Shared, reply: Reply, charged_bytes: usize) {
+        let size = reply.size();
+        if size < SHARED_BYTES_MIN {
+            return self.reply(&reply);
+        }
+        let bytes = size.saturating_sub(charged_bytes);
+        let reservation = shared.pool.reservations.open();
+        if reservation.try_set(bytes) {
+            self.reply_within(shared, reply, reservation, bytes);
+        } else {
+            let failure = reservation.check(bytes).err().unwrap_or_else(no_memory);
+            self.fail(shared, &Form::Single, &failure);
+        }
+    }
+
+    /// Sends a large reply, of which the reservation covers at most `bytes_max`.
+    fn reply_within(
+        &mut self,
+        shared: &mut Shared,
+        reply: Reply,
+        reservation: Arc<Reservation>,
+        bytes_max: usize,
+    ) {
+        let mut chunks = reply.into_chunks(self.session.protocol);
+        reservation.attach_within(&mut chunks, bytes_max);
         shared.memory.holders.add(shared.now, self.id, false);
         self.reply_in_chunks(chunks);
     }

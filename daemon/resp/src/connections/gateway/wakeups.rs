@@ -39,7 +39,8 @@ impl Gateway {
 
     /// Continues a shared watch, and the calls that wait for its changes.
     pub(super) fn resume_watch(&mut self, id: u64, answer: Option<(Tag, Outcome)>) {
-        for waiter in self.shared.watches.resume(&mut self.shared.backend, id, answer) {
+        let Shared { watches, backend, pool, .. } = &mut self.shared;
+        for waiter in watches.resume(backend, &pool.reservations, id, answer) {
             self.update(waiter, Connection::wake_changes);
         }
         let Shared { watches, pool, memory, .. } = &mut self.shared;

@@ -10,10 +10,11 @@ use bytes::Bytes;
 use haystack_client_core::data::{Bookmark, Tag, Tail, TypedEvent, Update, Watcher};
 use haystack_commands::protocol::Limit;
 use haystack_wire::Instant;
-use haystack_wire::message::data::Pattern;
+use haystack_wire::message::data::{EventKind, Pattern};
 
 use super::{REPLY_BYTES, as_native, failure_of, for_redis};
 use crate::execution::backend::{Backend, ConnectionId, Failure, Outcome, Owner};
+use crate::execution::reservations::Reservations;
 
 /// How long a leader may hold a poll. A leader that fails silently goes unnoticed for about this long.
 const WAIT_MS: u32 = 1000;
@@ -25,6 +26,22 @@ const WATCHES_MAX: usize = 2000;
 const POLL_BYTES: usize = 1024;
 /// The most memory of one watch's latest changes.
 const TAIL_BYTES_MAX: usize = 1 << 20;
+/// How often a tail follows its watcher without any visible change. That takes time for each partition.
+const ADVANCE_PERIOD: Duration = Duration::from_secs(1);
+
+/// Whether a value is too long to stay in a tail. Only the waiters' replies then keep it, so it has its own reservation.
+const fn is_charged(value: &Bytes) -> bool {
+    value.len() > TAIL_BYTES_MAX
+}
+
+/// The bytes of a shared watch's events that have their own reservations.
+pub(crate) fn charged_bytes(events: &[TypedEvent]) -> usize {
+    let charged = events.iter().filter_map(|(event, _)| match &event.kind {
+        EventKind::Put(value) if is_charged(value) => Some(value.len()),
+        _ => None,
+    });
+    charged.sum()
+}
 
 #[derive(Debug)]
 struct Watch {
@@ -33,6 +50,7 @@ struct Watch {
     watcher: Watcher,
     /// `None` until the watcher is established.
     tail: Option<Tail>,
+    advanced_at: Instant,
     waiters: BTreeSet<ConnectionId>,
     used_at: Instant,
     /// The estimated memory of the polls, and that of the tail after its latest trim.
@@ -46,7 +64,7 @@ fn new_watcher(prefix: &Bytes) -> Watcher {
 
 impl Watch {
     /// Moves the watcher's changes to the tail. Returns whether the waiters can read more than before.
-    fn collect(&mut self) -> bool {
+    fn collect(&mut self, now: Instant, reservations: &Reservations) -> bool {
         let was_starting = self.tail.is_none();
         if was_starting {
             self.tail = self.watcher.resume_token().as_ref().map(Tail::new);
@@ -56,9 +74,19 @@ impl Watch {
         while let Ok(Some(Update::Changes(more))) = self.watcher.poll_update(usize::MAX) {
             events.extend(more);
         }
+        for (event, _) in &mut events {
+            if let EventKind::Put(value) = &mut event.kind
+                && is_charged(value)
+            {
+                reservations.open().attach(std::slice::from_mut(value));
+            }
+        }
         let has_events = !events.is_empty();
-        if has_events && let Some(end) = self.watcher.resume_token() {
+        // Hidden changes leave a partition's history too, so a cursor that stayed before them would be lost in time.
+        let is_due = has_events || self.advanced_at + ADVANCE_PERIOD <= now;
+        if is_due && let Some(end) = self.watcher.resume_token() {
             tail.extend(events, &end);
+            self.advanced_at = now;
         }
         was_starting || has_events
     }
@@ -127,8 +155,16 @@ impl PrefixWatches {
         self.last_id += 1;
         let id = self.last_id;
         let watcher = new_watcher(&prefix);
-        let watch =
-            Watch { id, watcher, tail: None, waiters, used_at: backend.now, poll_bytes, tail_bytes: 0 };
+        let watch = Watch {
+            id,
+            watcher,
+            tail: None,
+            advanced_at: backend.now,
+            waiters,
+            used_at: backend.now,
+            poll_bytes,
+            tail_bytes: 0,
+        };
         self.poll_bytes += poll_bytes;
         self.by_prefix.insert(prefix.clone(), watch);
         self.prefixes.insert(id, prefix);
@@ -191,6 +227,7 @@ impl PrefixWatches {
     pub(crate) fn resume(
         &mut self,
         backend: &mut Backend,
+        reservations: &Reservations,
         id: u64,
         answer: Option<(Tag, Outcome)>,
     ) -> Vec<ConnectionId> {
@@ -199,7 +236,7 @@ impl PrefixWatches {
         if let Some((tag, outcome)) = answer {
             watch.watcher.handle_outcome(tag, as_native(outcome), now);
         }
-        let has_news = watch.collect();
+        let has_news = watch.collect(now, reservations);
         let has_lingered = watch.waiters.is_empty() && watch.used_at + LINGER_TIME <= now;
         if !has_lingered {
             self.send_polls(backend, id);

@@ -1,5 +1,9 @@
 //! `HAYSTACK.CHANGES`.
 
+use haystack_client::core::data;
+use haystack_wire::ids::Slot;
+use haystack_wire::message::data::Pattern;
+
 use super::blocking::block;
 use super::*;
 use crate::operations::watches::HISTORY_AGE;
@@ -236,15 +240,14 @@ fn a_large_flush_reports_every_key_and_a_later_listing_omits_them_at_once() {
 #[test]
 #[ignore = "tests/run simulations"]
 fn the_shared_watches_are_limited_and_an_unused_one_makes_room() {
-    let store = Settings { threads: 4, ..Settings::single(16) }.start();
+    let store = Settings { threads: 4, ceiling: Some(64 << 20), ..Settings::single(16) }.start();
     let mut waiting = Vec::new();
-    // Each poll has a copy of its prefix, so a few long prefixes reach the limit.
     let (watcher, mut refused) = loop {
         let mut redis = store.on_thread(0);
-        let watcher = Watcher::synced(&mut redis, &format!("{}{}", waiting.len(), "p".repeat(60_000)));
+        let watcher = Watcher::synced(&mut redis, &format!("p{}", waiting.len()));
         let reply = ask(&mut redis, &watcher.line("BLOCK 1"));
         if reply.starts_with('-') {
-            assert!(reply.contains("too many prefixes"), "{reply}");
+            assert!(reply.contains("wait for the changes of too many prefixes"), "{reply}");
             break (watcher, redis);
         }
         send(&mut redis, &watcher.line("BLOCK 0"));
@@ -253,6 +256,89 @@ fn the_shared_watches_are_limited_and_an_unused_one_makes_room() {
     waiting.pop();
     store.until("a disconnect", || store.metric(0, "blocked_clients") == waiting.len() as u64);
     assert!(watcher.clone().call(&mut refused, "BLOCK 1").is_empty());
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn calls_that_do_not_wait_leave_half_of_the_places_to_native_watchers() {
+    let store = Settings::single(1).start();
+    let redis = &mut store.raw(0);
+    let mut known = Watcher::synced(redis, "k");
+    let mut replies = (0..1100).map(|number| ask(redis, &format!("HAYSTACK.CHANGES {number:0512} 0")));
+    assert_eq!(replies.position(|reply| reply.contains("have watched too many prefixes")), Some(1023));
+    ask(redis, "SET k 1");
+    assert_eq!(known.call(redis, ""), ["put k 1"]);
+}
+
+#[test]
+fn a_cursor_with_far_more_ranges_than_partitions_starts_over() {
+    let store = Settings::single(1).start();
+    let redis = &mut store.raw(0);
+    let mut watcher = Watcher::synced(redis, "k");
+    let bookmark = watcher.cursor.parse().unwrap();
+    for (ranges, expected) in [(8, &[][..]), (256, &["reset"])] {
+        // A watcher divides its cursor as the map says.
+        let mut map = store.inspect(|world| world.record.references.map().unwrap().clone());
+        let whole = map.partitions.remove(0);
+        let width = haystack_wire::slot::SLOTS / ranges;
+        for number in 0..ranges {
+            let mut part = whole.clone();
+            part.first = Slot(number * width);
+            part.last = Slot(number * width + width - 1);
+            map.partitions.push(part);
+        }
+        let mut divided = data::Watcher::resume_at(Pattern::Prefix("k".into()), &bookmark).unwrap();
+        while divided.poll_request(&map, haystack_wire::Instant::ZERO).is_some() {}
+        watcher.cursor = divided.bookmark().unwrap().to_string();
+        assert_eq!(watcher.call(redis, ""), expected);
+    }
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn a_waiting_calls_cursor_passes_the_changes_of_other_databases() {
+    let store = Settings::single(1).start();
+    let mut watcher = Watcher::synced(&mut store.raw(0), "");
+    let wait = HISTORY_AGE + 30 * SECONDS;
+    let redis = &mut block(&store, &watcher.line(&format!("BLOCK {}", wait / MILLIS)));
+    store.pass(500 * MILLIS);
+    ask(&mut store.raw(0), "SELECT 5;SET hidden 1");
+    store.pass(wait);
+    assert!(watcher.read(redis).is_empty());
+    // Without BLOCK, the call asks the leader, as it would on another daemon.
+    assert_eq!(watcher.call(redis, ""), [""; 0]);
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn long_replies_draw_on_the_budget_and_a_shared_value_counts_once() {
+    const CEILING: u64 = 64 << 20;
+    let store = Settings { ceiling: Some(CEILING), ..Settings::single(1) }.start();
+    let writer = &mut store.raw(0);
+    let value = "v".repeat(4 << 20);
+    let mut watcher = Watcher::synced(writer, "k");
+    let clients = &mut Vec::from_iter((0..20).map(|_| store.raw(0)));
+    clients.iter_mut().for_each(|redis| send(redis, &watcher.line("BLOCK 0")));
+    store.pass(500 * MILLIS);
+    check(writer, &format!("SET k {value}"), "+OK");
+    store.pass(500 * MILLIS);
+    assert_eq!(store.metric(0, "bulk_bytes") >> 20, 4);
+    for redis in &mut *clients {
+        assert!(watcher.read(redis) == [format!("put k {value}")]);
+    }
+    store.until("free memory", || store.metric(0, "bulk_bytes") == 0);
+
+    // Each of these calls reads its own copy.
+    for redis in &mut *clients {
+        send(redis, "HAYSTACK.CHANGES k 0");
+        store.pass(100 * MILLIS);
+        assert!(store.metric(0, "bulk_bytes") <= CEILING);
+    }
+    let last = read(clients.last_mut().unwrap());
+    assert!(last.starts_with("-TRYAGAIN") && last.contains("too little free memory"), "{last:.200}");
+    clients.clear();
+    store.until("free memory", || store.metric(0, "bulk_bytes") == 0);
+    assert!(Watcher::new("k").call(writer, "") == [format!("put k {value}")]);
 }
 
 #[test]
@@ -329,6 +415,7 @@ fn bad_arguments_are_refused_with_the_remedy() {
         ("k 17", "-ERR invalid cursor: pass it exactly"),
         (&format!("k {}", &cursor[..cursor.len() - 2]), "-ERR invalid cursor: pass it exactly"),
         (&format!("j {cursor}"), "-ERR invalid cursor: it belongs to another prefix"),
+        (&format!("{} 0", "k".repeat(513)), "-ERR the prefix is longer than 512 bytes"),
         ("k 0 BLOCK", "-ERR syntax error"),
         ("k 0 MATCH *", "-ERR syntax error"),
         ("k 0 BLOCK -1", "-ERR timeout is negative"),

@@ -55,6 +55,8 @@ pub(super) struct Settings {
     pub(super) is_durable: bool,
     pub(super) redelivery: Redelivery,
     pub(super) memory_limit: Option<u64>,
+    /// The memory ceiling of each gateway.
+    pub(super) ceiling: Option<u64>,
     pub(super) value_limit: usize,
     pub(super) withdraws: bool,
 }
@@ -72,6 +74,7 @@ impl Default for Settings {
             is_durable,
             redelivery: if is_durable { Redelivery::Unread } else { Redelivery::Off },
             memory_limit: None,
+            ceiling: None,
             value_limit: DEFAULT_VALUE_LIMIT,
             withdraws: true,
         }
@@ -123,6 +126,7 @@ impl Settings {
             withdraws: self.withdraws,
             redelivers: self.redelivery != Redelivery::Off,
             value_limit: Some(self.value_limit),
+            memory_ceiling: self.ceiling,
             ..Gateways::default()
         });
         scenario
