@@ -44,6 +44,8 @@ levels! {
         ClockOrigin,
         /// Latches on scopes, and envelopes around the `Stage` calls of their commits.
         Scopes,
+        /// Envelopes around the `Decide` of a large commit, which may then leave absent keys unlocked.
+        UnlockedKeys,
         /// `PeerMessage::Site`, and the hold on a restarted main site.
         SiteHold,
         /// `PeerMessage::NodeReport`. Only the receiver must support it.

@@ -85,6 +85,8 @@ use transfer::Transfer;
 
 pub(crate) use clock::Dates;
 pub use image::Image;
+#[cfg(feature = "fault-injection")]
+pub(crate) use large::large_call;
 pub use machine::Machine;
 pub(crate) use machine::{Collected, Shape};
 pub use requests::Headroom;

@@ -198,6 +198,7 @@ table! {
         BackupDuringCommit => once(large_commits::backups_in_every_phase),
         StageUntested => once(large_commits::a_write_before_the_lock),
         RemovalForgotten => once(large_commits::absent_keys_that_change),
+        DecidedAfterBackup => once(large_commits::a_backup_after_the_observations),
         AbortedCommitDecided => once(large_commits::a_client_that_outsleeps_its_commit),
         LatePartApplied => once(large_commits::a_stage_that_comes_late),
         MergeIgnoresWatchers => over_seeds(batching::batching_on_and_off),

@@ -151,7 +151,18 @@ impl Answered<'_> {
                 if op.is_last(self.attempt) { Step::BackOff(Backoff::Overloaded) } else { Step::Wait }
             }
             Outcome::Executed { at, .. } => Step::Answer(committed(*at)),
-            Outcome::NeverApplies => Step::Fail(Error::NeverApplied),
+            Outcome::NeverApplies | Outcome::SessionExpired if op.is_void(self.attempt) => Step::Late,
+            Outcome::NeverApplies => {
+                // A backup may have overtaken the commit. No copy of this decision can apply, so another may follow.
+                if op.run().is_some_and(|run| run.has_unlocked())
+                    && op.void_attempts()
+                    && let Some(run) = op.run()
+                {
+                    run.restart_aborted();
+                    return Step::Renumber;
+                }
+                Step::Fail(Error::NeverApplied)
+            }
             Outcome::SessionExpired => self.on_write_expired(false),
             _ => Step::Malformed,
         }

@@ -227,6 +227,16 @@ impl Run {
         Step::RestartLarge
     }
 
+    pub(super) const fn has_unlocked(&self) -> bool {
+        !self.unlocked.is_empty()
+    }
+
+    /// Replaces an attempt that the primary has aborted by one that locks all keys.
+    pub(super) fn restart_aborted(&mut self) {
+        self.lock_all();
+        self.attempt = Attempt::default();
+    }
+
     pub(super) const fn may_restart(&self) -> bool {
         self.latch.is_none()
     }
@@ -250,7 +260,9 @@ impl Run {
 
     pub(super) fn encode_decision(&self, (session, seq): (SessionId, u64), ack_below: u64) -> Option<Bytes> {
         let shares = self.attempt.shares.iter().map(|staging| staging.share).collect();
-        Some(LargeCall::Decide { session, seq, ack_below, id: self.attempt.id?, shares }.to_command())
+        let call = LargeCall::Decide { session, seq, ack_below, id: self.attempt.id?, shares };
+        let options = CommitOptions { is_immediate: self.has_unlocked(), ..CommitOptions::default() };
+        Some(Envelope::wrap(options, &call.to_command()))
     }
 
     fn primary_step(&self, parent: Option<Key>, call: &LargeCall) -> LargeStep {

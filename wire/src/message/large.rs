@@ -304,6 +304,11 @@ impl LargeCall {
         matches!(command, [Self::TAG, 3, ..])
     }
 
+    /// Whether the bytes of a command are a [`Self::Decide`].
+    pub const fn is_decision(command: &[u8]) -> bool {
+        matches!(command, [Self::TAG, 4, ..])
+    }
+
     /// Whether the bytes of a command are a draining [`Self::Stage`].
     pub const fn is_draining(command: &[u8]) -> bool {
         matches!(command, [Self::TAG, 3, 1, ..])

@@ -26,7 +26,8 @@ pub struct CommitOptions {
     /// Whether the call is refused as `Overloaded` instead of waiting for a lock or for another client's latch. A call
     /// that never waits cannot deadlock, so it may be sent out of slot order.
     ///
-    /// An `Execute` is declined instead, and also if a version that it tests has changed, or is about to.
+    /// An `Execute` is declined instead, and also if a version that it tests has changed, or is about to. A `Decide`
+    /// aborts its commit instead of following a backup that may have begun after the commit's `Open`.
     pub is_immediate: bool,
     /// Whether the transaction takes elements out of a collection. It may then use up to half of a full node's overdraft, so
     /// that consumers can move or record what they take.
@@ -72,7 +73,8 @@ impl Guard {
 /// - unless `no_unacked` is empty, the byte 29 and that filter as 8 bytes, in which each key sets two bits, whose
 ///   positions are the lowest and the highest six bits of the key's XXH3-64;
 /// - a `Prepare`, an `Execute` or an `ExecuteFor`, or from feature level 9 on a `Stage`. That enters the
-///   [scopes](super::scope) of its `latch` without ending it, and is answered `Locked` instead of waiting.
+///   [scopes](super::scope) of its `latch` without ending it, and is answered `Locked` instead of waiting. From that
+///   level on, it may also be a `Decide` with `is_immediate`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The options for admitting the call.
@@ -156,7 +158,8 @@ impl Envelope {
         let call = command.slice_ref(call);
         let is_valid = Call::is_prepare(&call)
             || Call::is_execute(&call)
-            || latch.is_some() && LargeCall::is_stage(&call);
+            || latch.is_some() && LargeCall::is_stage(&call)
+            || is_immediate && LargeCall::is_decision(&call);
         is_valid.then_some(Self { options, call })
     }
 }

@@ -349,6 +349,8 @@ mutations! {
         StageUntested,
         /// A leader reports that an absent key has never been set.
         RemovalForgotten,
+        /// A commit with unlocked keys is decided although a backup may have overtaken it.
+        DecidedAfterBackup,
         /// A key is unlocked by its first piece instead of its last.
         PieceUnlocksEarly,
         /// A primary partition decides a commit that it has aborted.

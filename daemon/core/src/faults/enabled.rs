@@ -8,6 +8,7 @@ use haystack_wire::message::client::RequestBody;
 use haystack_wire::message::large::LargeCall;
 use haystack_wire::rng::Rng;
 
+use crate::group::large_call;
 use crate::stats::counters;
 
 /// The maximum number of delayed messages. Beyond that, the oldest is dropped.
@@ -131,7 +132,7 @@ impl Injector {
     pub(crate) fn refuses(&mut self, request: &RequestBody) -> bool {
         let refuses = self.rates.refuse_large > 0
             && matches!(request, RequestBody::Command(command)
-                if !matches!(LargeCall::of(command), None | Some(LargeCall::Renew { .. })))
+                if !matches!(large_call(command).as_ref().and_then(LargeCall::of), None | Some(LargeCall::Renew { .. })))
             && self.chance(self.rates.refuse_large);
         self.counters.large_call_refused += u64::from(refuses);
         refuses

@@ -2,6 +2,12 @@
 //!
 //! None of this state is replicated. A new leader starts again from the records and parts in its store, and every call
 //! that it sends may be repeated.
+//!
+//! A commit with unlocked keys takes effect before its decision (wire/client/src/large/unlocked.rs), so no backup may fall
+//! between the two. A backup's holds overlap in all partitions, and a held partition decides nothing. A backup that has a
+//! write from after the commit's `Open` has therefore frozen the primary after that `Open`, in whatever order its holds
+//! were served. So it suffices that the primary's leader appends such an *immediate* decision only if it has appended the
+//! `Open` and served no hold since, and that it serves no hold while such a decision may still be applied.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,7 +17,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::backup::{BackupRequest, Step};
 use haystack_wire::message::client::Refusal;
-use haystack_wire::message::data::TransactionId;
+use haystack_wire::message::data::{Call, TransactionId};
 use haystack_wire::message::large::{FIRST_PLAIN_PART, LargeCall, LargeReply, OPEN_TIMEOUT_MS, Share};
 use haystack_wire::message::latch::Envelope;
 
@@ -74,6 +80,10 @@ pub(super) struct LargeCommits {
     next_slice: Option<Instant>,
     /// Until when no commit is decided, for the sake of a backup.
     paused_until: Instant,
+    /// The log's length before the first `Open` since this leader began to lead or last served a hold.
+    unheld_from: Option<LogIndex>,
+    /// The log index after this leader's last immediate decision.
+    decisions_end: LogIndex,
     /// The log index after this leader's last entry that may stage a move.
     moves_end: LogIndex,
     active_until: Instant,
@@ -87,14 +97,15 @@ impl LargeCommits {
 
     /// Whether a backup's request must wait, because the state that it would freeze may hold part of a commit. New commits
     /// are not decided meanwhile, so that the wait ends.
-    pub(super) fn delays_backup(&mut self, cx: &Context<'_>, request: &BackupRequest) -> bool {
+    pub(super) fn delays_backup(&mut self, cx: &mut Context<'_>, request: &BackupRequest) -> bool {
         let Some(store) = cx.replica.store().filter(|_| request.source.is_none() && cx.replica.leads())
         else {
             return false;
         };
         let must_wait = match &request.step {
             Step::Probe | Step::Hold | Step::HoldWithout(_) => {
-                store.large_commits().has_committed() && !mutated!(cx.replica, BackupDuringCommit)
+                (store.large_commits().has_committed() || self.awaits_decision(cx))
+                    && !mutated!(cx.replica, BackupDuringCommit)
             }
             Step::Freeze { key } => {
                 mutate!(cx.replica, BackupDuringCommit => return false);
@@ -102,10 +113,25 @@ impl LargeCommits {
             }
             _ => return false,
         };
+        if !must_wait && request.step != Step::Probe {
+            self.unheld_from = None;
+        }
         // A hold keeps decisions back by itself.
         self.paused_until =
             if must_wait || request.step == Step::Probe { cx.now + BACKUP_PAUSE } else { cx.now };
         must_wait
+    }
+
+    /// Whether an immediate decision that is already in some log may yet be applied. If so, ensures that the wait ends.
+    fn awaits_decision(&self, cx: &mut Context<'_>) -> bool {
+        let applied = cx.replica.broadcast.applied();
+        // Until an entry of this leader is decided, a successor may adopt a predecessor's log that this one has never seen.
+        let may_be_revived = cx.replica.broadcast.read_floor() == Some(applied)
+            && cx.replica.store().is_some_and(|it| it.large_commits().recorded().any(|(_, is_open)| is_open));
+        if may_be_revived && cx.replica.broadcast.len() == applied {
+            cx.clock.propose_call(cx.now, cx.replica, &Call::Tick { free: 0 });
+        }
+        may_be_revived || applied < self.decisions_end
     }
 
     /// Whether the log has no move that a split could separate from its source.
@@ -132,6 +158,10 @@ impl LargeCommits {
         {
             *renewed = cx.now;
         }
+        if matches!(call, Some(LargeCall::Open { .. })) {
+            self.unheld_from.get_or_insert_with(|| cx.replica.broadcast.len());
+        }
+        let mut is_immediate = false;
         if let Some(LargeCall::Decide { session, seq, id, .. }) = call {
             let commits = cx.replica.store().map(|store| store.large_commits());
             if let Some(at) = commits.and_then(|commits| commits.decided_at(id, session, seq)) {
@@ -146,13 +176,35 @@ impl LargeCommits {
             if cx.now < self.paused_until && self.recorded.contains_key(&id) {
                 return cx.refuse(reply_to, request, Refusal::Overloaded);
             }
+            is_immediate = Envelope::open(command).is_some_and(|envelope| envelope.options.is_immediate);
+            if is_immediate && let Err(refusal) = self.abort_if_overtaken(cx, id) {
+                return cx.refuse(reply_to, request, refusal);
+            }
         }
         let handled = requests.on_command(cx, reply_to, request, command, || false);
+        if is_immediate {
+            self.decisions_end = cx.replica.broadcast.len();
+        }
         if matches!(call, Some(LargeCall::Stage { parts, .. }) if parts.iter().any(|part| part.number < FIRST_PLAIN_PART))
         {
             self.moves_end = cx.replica.broadcast.len();
         }
         handled
+    }
+
+    /// Appends an `Abort` ahead of an immediate decision, if a backup may have frozen this partition since the `Open`.
+    /// Unlike a refusal, that also settles the decision's other copies: an earlier one in the log wins, and all others fail.
+    fn abort_if_overtaken(&self, cx: &mut Context<'_>, id: TransactionId) -> Result<(), Refusal> {
+        mutate!(cx.replica, DecidedAfterBackup => return Ok(()));
+        if self.unheld_from.is_some_and(|from| from <= id.session.index) {
+            return Ok(());
+        }
+        // A settled leader has applied the `Open` of any commit that a client knows. Without a record, it cannot be decided.
+        if cx.replica.current_store()?.large_commits().record(id).is_none() {
+            return Ok(());
+        }
+        let abort = LargeCall::Abort { id }.to_command();
+        cx.clock.propose_stamped(cx.now, cx.replica, &abort).map(drop).map_err(|_| Refusal::Overloaded)
     }
 
     /// Handles the answer to a slice. A report needs none, since it is repeated while its parts exist.
@@ -302,7 +354,7 @@ impl LargeCommits {
 
 /// The bytes of a large call, if a command is one or has one in its envelope.
 #[inline]
-pub(super) fn large_call(command: &Bytes) -> Option<Bytes> {
+pub(crate) fn large_call(command: &Bytes) -> Option<Bytes> {
     if LargeCall::matches(command) {
         return Some(command.clone());
     }

@@ -12,12 +12,13 @@
 //! | The keys are in several partitions | No observation is sent before all partitions have answered their last `Stage` |
 //! | A partition splits | Both halves continue its log positions, and keep what it knew of removals |
 //! | The leader changes | A deposed one answers no linearizable read. A replica that has loaded a snapshot reports its position for every key |
+//! | A key is set after its observation, and a backup freezes that write before the decision | The backup lacks this commit, which must then not apply. Its `Decide` is *immediate*: the primary aborts it instead if it may have served a hold since the `Open` (daemon/core/src/group/large.rs) |
 //!
 //! An observation can leave *doubt*. Replicas remember removals in hash buckets, so a key may only appear to have been set.
-//! The holder of a lock may be waiting for this commit, so an observation waits only briefly. In doubt, the commit starts
-//! again and locks these keys like the others.
+//! The holder of a lock may be waiting for this commit, so an observation waits only briefly. In doubt, or once it is
+//! aborted, the commit starts again and locks these keys like the others.
 //!
-//! Leaders of all feature levels with large commits answer `Observe`, and the log holds nothing new.
+//! An immediate `Decide` needs feature level 9. The log holds nothing new.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

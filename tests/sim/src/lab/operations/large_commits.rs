@@ -31,7 +31,7 @@ use crate::scenario::operations::{Parts, Workload};
 use crate::scenario::{MILLIS, SECONDS};
 use crate::value;
 use crate::world::World;
-pub(crate) use unlocked::absent_keys_that_change;
+pub(crate) use unlocked::{a_backup_after_the_observations, absent_keys_that_change};
 
 /// The slots of the commit's keys. The cluster has two partitions, and splitting both separates all keys.
 const SLOTS: [u16; 4] = [100, 5_000, 9_000, 13_000];

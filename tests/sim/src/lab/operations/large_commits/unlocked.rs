@@ -8,8 +8,9 @@ use haystack_core::mutation::Mutations;
 use haystack_wire::message::data::Action;
 use haystack_wire::message::plan::Order;
 
-use super::super::{spawn, step_until, transact, while_stalled};
-use super::{PARTICIPANT, Phase, keys, overwrite, set_held, settle, start, states};
+use super::super::backups::begin_backup;
+use super::super::{await_idle, spawn, step_until, transact, while_stalled};
+use super::{PARTICIPANT, PRIMARY, Phase, keys, overwrite, set_held, settle, start, states};
 use crate::check::{Check, Property, Violation, ensure};
 use crate::cluster::Cluster;
 use crate::lab::submit_order;
@@ -142,4 +143,50 @@ pub(crate) fn absent_keys_that_change(mutations: Mutations) -> Check {
     a_key_that_evades_the_observations(sim)?;
     crossing_commits(sim)?;
     doubts(sim)
+}
+
+/// Holds a commit between its observations and its decision, and disturbs it. Returns whether it has applied.
+fn decide_after(sim: &mut Cluster, act: impl FnOnce(&mut Cluster) -> Check) -> Result<bool, Violation> {
+    let [.., written] = keys();
+    commit_after(sim, |sim| {
+        set_held(sim, false);
+        let has_locked = |world: &World| world.stores().any(|store| store.locks().is_locked(&written));
+        step_until(sim, "the commit has all its locks", has_locked)?;
+        set_held(sim, true);
+        sim.pass(20 * MILLIS)?;
+        act(sim)
+    })
+}
+
+type Event = fn(&mut Cluster) -> Check;
+
+fn fail_over(sim: &mut Cluster) -> Check {
+    sim.world.kill(sim.world.leader_of(PRIMARY));
+    sim.await_state("another node leads", has_leaders)
+}
+
+fn back_up(sim: &mut Cluster) -> Check {
+    begin_backup(sim, Rc::default());
+    await_idle(sim, 1)
+}
+
+/// A key is set after its observation, and a backup has that write. The commit could only precede the write, and the backup
+/// lacks it, so it must not apply.
+pub(crate) fn a_backup_after_the_observations(mutations: Mutations) -> Check {
+    let sim = &mut start(3, mutations)?;
+    let key = &absent_keys()[0];
+    let has_applied = decide_after(sim, |sim| overwrite(sim, key, u64::MAX))?;
+    ensure!(has_applied, Progress, "a write after the observations has stopped a commit");
+    let orders: [&[Event]; 3] = [&[back_up], &[back_up, fail_over], &[fail_over, back_up]];
+    for (round, events) in (1..).zip(orders) {
+        delete(sim, std::slice::from_ref(key))?;
+        let has_applied = decide_after(sim, |sim| {
+            overwrite(sim, key, u64::MAX - round)?;
+            events.iter().try_for_each(|event| event(sim))
+        })?;
+        ensure!(!has_applied, Cut, "a backup has a write, and lacks a commit that precedes it");
+    }
+    delete(sim, std::slice::from_ref(key))?;
+    ensure!(decide_after(sim, back_up)?, Progress, "a backup has made a commit fail");
+    Ok(())
 }
