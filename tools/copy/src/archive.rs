@@ -1,4 +1,79 @@
-//! The format of backup files: see `docs/reference/files.md#backup-format`.
+//! The format of backup files (docs/reference/files.md#backup-format).
+//!
+//! This is format 1. All integers are little-endian. A file is a preamble, a header block, any number of record blocks, and
+//! a trailer block. Nothing may follow the trailer. `tests/fuzz/seeds/backup` holds examples.
+//!
+//! # Preamble
+//!
+//! | Bytes | Field |
+//! |---|---|
+//! | 16 | `0x89`, then `HAYSTACK-BACKUP` |
+//! | 4 | Format version: 1 |
+//! | 8 | XXH3-64 of the preceding 20 bytes, with seed 0 |
+//!
+//! # Blocks
+//!
+//! | Bytes | Field |
+//! |---|---|
+//! | 1 | Type: 1 header, 2 records, 3 trailer, 4 notice of a long block |
+//! | 4 | Length of the payload, normally at most 4 MiB |
+//! | length | Payload |
+//! | 8 | XXH3-64 of type, length and payload, seeded with the previous checksum |
+//!
+//! Because each checksum depends on the previous one, a reader detects missing, repeated and reordered blocks. The last
+//! checksum is the backup's ID. A block of type 4 has no payload, and raises the next block's payload limit to 132 MiB plus
+//! 64 bytes. Readers refuse an unknown format version, block type or record flag.
+//!
+//! ## Header
+//!
+//! | Bytes | Field |
+//! |---|---|
+//! | 16 | ID of the cluster |
+//! | 8 | The highest history number of any partition. A restored cluster uses higher numbers |
+//! | 8 | The backup's time, in milliseconds since 1970. A consistent backup records when its data was captured. Others record their start |
+//!
+//! ## Record blocks
+//!
+//! The payload is a sequence of whole records. A string takes one record. A collection is divided into parts, which take
+//! one record each. Keys are unordered. Keys of Redis databases 1 to 15 start with their database's prefix
+//! (docs/reference/redis.md#databases).
+//!
+//! | Bytes | Field |
+//! |---|---|
+//! | 1 | Flags: 1 if the key expires, plus 2 if the value is a part of a collection |
+//! | 4 | Length of the key |
+//! | 4 | Length of the value |
+//! | lengths | Key, then value |
+//! | 8 | Only with flag 1: the remaining time to live in milliseconds, from 1 ms to 100,000 years |
+//!
+//! An empty block of records before the first record marks the backup as *consistent*: all keys are from one instant, and
+//! no transaction is included only in part.
+//!
+//! ## Parts of collections
+//!
+//! The parts of one key are in order, but other records may lie between them.
+//!
+//! | Bytes | Field |
+//! |---|---|
+//! | 1 | Type: 1 hash, 2 list, 3 set, 4 sorted set, 5 stream |
+//! | 1 | 1 in the last part, otherwise 0 |
+//! | 8 | Number of elements in the earlier parts |
+//! | 1, length | Length of the metadata, then the metadata |
+//! | 2, 4, lengths | For each element: subkey length, value length, subkey, value |
+//!
+//! Each element is a *row*: a subkey and a value. `wire/src/layout.rs` defines the encoding of rows and metadata. The store
+//! indexes a sorted set by score and by member. A backup holds only the score index, from which a restore rebuilds the
+//! member index.
+//!
+//! ## Trailer
+//!
+//! | Bytes | Field |
+//! |---|---|
+//! | 8 | Number of keys |
+//! | 8 | Total length of the records' keys, strings, subkeys and row values |
+//! | 4 each | First and last slot (2 bytes each) of every partition that was read to its end, in ascending order |
+//!
+//! The key count and total length must match the file's records. The slot ranges must cover slots 0 to 16,383 exactly once.
 
 pub(crate) mod record;
 

@@ -1,4 +1,21 @@
 //! Reads all keys as they were at one instant (docs/internals/storage.md#backups).
+//!
+//! The client completes each step in all partitions before it begins the next:
+//!
+//! 1. **Probe.** A linearizable read finds each leader, so that no partition is stopped while another is unavailable.
+//! 2. **Hold.** Each leader takes a copy-on-write snapshot, its *frozen state*, and stops deciding entries. A new leader
+//!    first applies the entries of earlier leaders.
+//! 3. **Release.** Each leader checks that it has decided nothing during the hold, and resumes. It then confirms with a
+//!    majority that it still leads.
+//! 4. **Read.** The client reads each frozen state from the node that froze it, even if that node no longer leads.
+//! 5. **Resolve.** A key may have been locked by a transaction. The client looks up that transaction's outcome in the
+//!    frozen state of its primary partition. The backup includes only the writes of committed transactions.
+//!
+//! The backup is consistent because, between steps 2 and 3, every partition was stopped at its frozen state. Step 5 cannot
+//! miss a committed transaction, because that partition keeps the outcome until all participants have applied it.
+//!
+//! If step 3 fails or a node loses a frozen state, the whole backup starts again, since a newer state of one partition
+//! would not match the others.
 
 mod collection;
 

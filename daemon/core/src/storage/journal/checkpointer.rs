@@ -1,5 +1,12 @@
 //! Writes checkpoints. Only one is in progress at a time, and at most one piece of it is written per loop iteration.
 //!
+//! 1. Take a copy-on-write snapshot. Write the replica's view, ballots and unapplied entries to the log. This record, the
+//!    *base*, is where replay will start.
+//! 2. Write the snapshot to one file in pieces of 64 KiB, with its log index and checksums. Sync the file and its
+//!    directory.
+//! 3. Log that the checkpoint is complete. Once that record is synced, delete the previous checkpoint and recycle the log
+//!    segments that no replica needs.
+//!
 //! A snapshot, split or removal cancels the replica's checkpoint. A split's child depends on its parent's checkpoint and
 //! log until it has its own, even if the parent is removed. The parent then gets a new one too.
 //!
