@@ -18,6 +18,7 @@ use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::Wanted;
 use haystack_wire::message::fetch::Selector;
 
@@ -162,10 +163,10 @@ impl Reads {
     ///
     /// # Errors
     /// If the queue is full.
-    pub(super) fn push(&mut self, read: Read) -> Result<(), Read> {
+    pub(super) fn push(&mut self, read: Read) -> Result<(), Refusal> {
         let bytes = self.bytes + read.target.bytes();
         if self.count >= READS_LIMIT || bytes > READS_BYTES {
-            return Err(read);
+            return Err(Refusal::Overloaded);
         }
         self.bytes = bytes;
         self.count += 1;
@@ -301,7 +302,7 @@ mod tests {
         let mut reads = Reads::default();
         let long = READS_BYTES / 4;
         (0..4).for_each(|id| reads.push(read(id, long)).unwrap());
-        assert_eq!(reads.push(read(4, 1)).unwrap_err().id, 4);
+        assert_eq!(reads.push(read(4, 1)), Err(Refusal::Overloaded));
         reads.begin(Instant::ZERO, 1, LogIndex(0));
         assert_eq!(reads.take_oldest_round().unwrap().reads.len(), 4);
         reads.push(read(5, long)).unwrap();

@@ -633,8 +633,8 @@ impl Requests {
         let read = Read { reply_to, id, target };
         mutate!(cx.replica, ReadUnconfirmed => return self.serve_now(cx, read));
         mutate!(cx.replica, LeaseCheckedEarly if cx.replica.has_lease(cx.now) => return self.serve_now(cx, read));
-        if self.reads.push(read).is_err() {
-            return cx.refuse(reply_to, id, Refusal::Overloaded);
+        if let Err(refusal) = self.reads.push(read) {
+            return cx.refuse(reply_to, id, refusal);
         }
         mutate!(cx.replica, ReadNonceReused => self.reads.join_running_round());
         Handled::Taken
