@@ -38,7 +38,8 @@ const ON_KEYS: &str = "\
     xgroup create @x new 0; xreadgroup group g c streams @x >; xpending @x g; xclaim @x g c 0 1-0; xautoclaim @x g c 0 0;
     xack @x g 1-0; xdel @x 1-0; xsetid @x 9-0; xtrim @x maxlen 0;
     pfadd @p a; pfcount @p @p; pfmerge @p @p; pfdebug encoding @p; renamenx @p @d; rename @h @d; move @s 5; del @l @g; unlink @x @n;
-    eval return(1) 1 @v; eval_ro return(1) 1 @v; evalsha HASH 1 @v; evalsha_ro HASH 1 @v; watch @v";
+    eval return(1) 1 @v; eval_ro return(1) 1 @v; evalsha HASH 1 @v; evalsha_ro HASH 1 @v; watch @v;
+    haystack.changes @v 0";
 
 /// The calls that name no key, or name one elsewhere. They may succeed.
 const OTHERS: &str = "\
@@ -46,7 +47,7 @@ const OTHERS: &str = "\
     acl users; script show HASH; pubsub channels; pubsub numsub __keyspace@3__:v; latency histogram; config get *; cluster keyslot v;
     haystack.resolve 1; copy own:v v db 0 replace; copy own:v own:v db 3 replace; move own:n 3; publish __keyspace@3__:v del;
     spublish c m; flushdb; flushall; echo a; ping; time; lastsave; role; wait 0 0; waitaof 0 0 0; unwatch; asking; readonly;
-    readwrite; command count; function list; module list; pfselftest; select 3";
+    readwrite; command count; function list; module list; pfselftest; haystack.changes { 0; haystack.changes name 0; select 3";
 
 /// The commands that change the connection. The tests use them one by one.
 const OF_CONNECTIONS: &str = "\
