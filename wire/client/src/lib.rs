@@ -59,6 +59,7 @@ mod prepare;
 mod probes;
 mod reasons;
 mod refusals;
+mod renewal;
 mod retry;
 mod routing;
 mod selection;

@@ -9,7 +9,8 @@
 //!
 //! A participant also acts on a transaction's ID: it stages parts under it, and has the primary fence it once a lock is
 //! overdue. Before it accepts an ID from a user, it asks the primary for the owner, and refuses the call as `Overloaded`
-//! until the answer has come. A shared key needs no such check, because it may change every key of the transaction anyway.
+//! until the answer has come. A shared key is not checked. It can thereby make another key's transaction or write fail without
+//! effect, as it can by locking the keys, but it learns no reply.
 
 use std::collections::BTreeMap;
 
@@ -197,7 +198,8 @@ fn allow(principal: Principal, ownership: Option<Ownership>) -> Result<(), Refus
     // Applying an entry checks no owner, so a command must not be appended behind the unapplied entry that opens its session.
     let is_allowed = match ownership.ok_or(Refusal::Overloaded)? {
         Ownership::Owner(owner) => owner == principal,
-        // The clients that were connected through an upgrade keep their sessions.
+        // The clients that were connected through an upgrade keep their sessions. Gateways soon replace theirs
+        // (wire/client/src/renewal.rs).
         Ownership::Unrecorded => matches!(principal, Principal::Shared(_)),
         // Nobody can be harmed, and the client learns in the usual way that its session has expired.
         Ownership::Absent => true,

@@ -536,6 +536,8 @@ impl Gateway {
         shared.backend.thread.delegates_among = if delegates { shared.pool.gateways } else { 0 };
         shared.backend.audience.renew_budget();
         if shared.backend.client.poll_timeout().is_some_and(|at| at <= now) {
+            let level = *shared.backend.level.read();
+            shared.backend.client.handle_level(now, level);
             shared.backend.client.handle_timeout(now);
         }
         shared.backend.start_large_edits();
