@@ -217,7 +217,7 @@ impl Connection {
     fn script(&self, shared: &Shared, words: &[Bytes]) -> Result<Work, Reply> {
         if is_flush(words) {
             let user = self.session.user()?;
-            user.check_right(user.rights.admin, "script|flush")?;
+            user.check_cluster_admin("script|flush")?;
             check_flush_mode(&words[2..])
                 .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))?;
             self.session.record_command(&words[..2]);

@@ -163,7 +163,7 @@ impl Login {
             }
         }
         let user = session.user()?;
-        user.check_right(user.rights.admin, "sentinel|failover").map(|()| Some(OK))
+        user.check_cluster_admin("sentinel|failover").map(|()| Some(OK))
     }
 
     fn log_in(&mut self, logins: &mut Logins, session: &mut Session, name: &[u8], secret: &[u8]) -> Response {

@@ -172,7 +172,7 @@ pub(crate) fn config(session: &Session, shared: &Shared, words: &[Bytes]) -> Res
                         let known = INERT_SETTINGS.iter().find(|it| it.0.as_bytes() == name);
                         changes.push((known.ok_or_else(|| unchangeable(&name))?.0, integer(value)?));
                     }
-                    user.check_right(user.rights.admin, "config|set")?;
+                    user.check_cluster_admin("config|set")?;
                 }
             }
             if !changes.is_empty() || !of_daemon.is_empty() {
@@ -184,7 +184,7 @@ pub(crate) fn config(session: &Session, shared: &Shared, words: &[Bytes]) -> Res
             Ok(OK)
         }
         (b"resetstat", []) => {
-            user.check_right(user.rights.admin, "config|resetstat")?;
+            user.check_cluster_admin("config|resetstat")?;
             session.record_command(words);
             reset_info(shared);
             Ok(OK)

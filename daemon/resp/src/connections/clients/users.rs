@@ -10,7 +10,7 @@ use haystack_commands::access::check_key;
 use haystack_commands::context::Context;
 use haystack_commands::protocol::{self, Reply};
 use haystack_password::Credential;
-use haystack_wire::grant::Grant;
+use haystack_wire::grant::{Databases, Grant};
 use haystack_wire::message::shared;
 
 /// A line of the users file.
@@ -106,6 +106,11 @@ impl User {
         let refusal =
             || format!("NOPERM User {} has no permissions to run the '{command}' command", self.name);
         if has_right { Ok(()) } else { Err(Reply::error(refusal())) }
+    }
+
+    /// Checks a command that affects the users of all databases. A user of some databases has `admin` only to flush those.
+    pub(crate) fn check_cluster_admin(&self, command: &str) -> Result<(), Reply> {
+        self.check_right(self.rights.admin && self.databases == Databases::ALL, command)
     }
 
     /// Whether the user may read all keys, and so may learn how many there are and how they are used.

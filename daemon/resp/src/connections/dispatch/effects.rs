@@ -158,7 +158,7 @@ impl Connection {
     pub(super) fn set_event_classes(&self, shared: &Shared, letters: &[u8]) -> Result<Work, Reply> {
         let classes = EventClasses::parse(letters)?;
         let user = self.session.user()?;
-        let allowed = user.check_right(user.rights.admin, "config|set");
+        let allowed = user.check_cluster_admin("config|set");
         if allowed.is_ok() && classes != shared.backend.audience.classes() {
             self.session.record_action(&format!("CONFIG SET notify-keyspace-events {classes}"));
             // The daemon may read the stored value back before it is announced.

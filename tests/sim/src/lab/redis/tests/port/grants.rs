@@ -240,6 +240,18 @@ fn no_other_command_shows_or_changes_the_data_of_others() {
 }
 
 #[test]
+fn only_a_user_of_all_databases_administers_the_cluster() {
+    let marked = Marked::start();
+    let [mut shop, mut web] = ["shop", "web"].map(|name| marked.store.login(name));
+    for command in listed(
+        "CONFIG SET notify-keyspace-events KEA; CONFIG SET latency-tracking no; CONFIG RESETSTAT; SCRIPT FLUSH",
+    ) {
+        assert!(shop.pipeline(command).starts_with("-NOPERM"), "{command}");
+        assert_eq!(web.pipeline(command), "+OK", "{command}");
+    }
+}
+
+#[test]
 fn notifications_and_invalidations_come_only_from_the_users_databases() {
     let mut marked = Marked::start();
     assert_eq!(marked.root.ask(&["CONFIG", "SET", "notify-keyspace-events", "KEA"]), "+OK");
