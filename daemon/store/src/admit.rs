@@ -96,13 +96,7 @@ impl Admitter<'_> {
             Command::Write { .. } => return Err(Refusal::Malformed),
             // Only the leader proposes this. A client could otherwise end the sessions of others.
             Command::ExpireSessions { .. } => return Err(Refusal::Forbidden),
-            Command::OpenSession | Command::OpenSessionAs(_) => {
-                // Pending entries count too, since applying them checks no limit.
-                if self.sessions.own() + pending.sessions >= self.limits().sessions {
-                    return Err(Refusal::Overloaded);
-                }
-                Admission { growth: SESSION_OVERHEAD, opens: true, ..Admission::default() }
-            }
+            Command::OpenSession | Command::OpenSessionAs(_) => self.admit_session(pending)?,
             Command::Resolve { session, seq, key } => {
                 self.check_sizes(&key, None)?;
                 // Check the slot first: a session opened in the key's new group is unknown here, but has not expired.
@@ -178,6 +172,15 @@ impl Admitter<'_> {
             sets: Some(value.map_or(0, |value| value.len() as u64)),
             ..Admission::default()
         }))
+    }
+
+    /// Admits an entry that opens a session.
+    fn admit_session(&self, pending: &Pending) -> Result<Admission, Refusal> {
+        // Pending entries count too, since applying them checks no limit.
+        if self.sessions.own() + pending.sessions >= self.limits().sessions {
+            return Err(Refusal::Overloaded);
+        }
+        Ok(Admission { growth: SESSION_OVERHEAD, opens: true, ..Admission::default() })
     }
 
     /// Looks up a session. `Ok(None)` if the entry that opens it may not be applied yet.

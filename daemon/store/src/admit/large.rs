@@ -79,8 +79,16 @@ impl Admitter<'_> {
             {
                 return Err(Refusal::Malformed);
             }
-            LargeCall::Open { primary, .. } | LargeCall::OpenAs { primary, .. } => {
+            LargeCall::Open { primary, .. } => {
                 rows.owned(primary).and(check_room(RECORDS_MAX)).map(|()| true)?
+            }
+            LargeCall::OpenAs { primary, .. } => {
+                rows.owned(primary).and(check_room(RECORDS_MAX))?;
+                let session = self.admit_session(pending)?;
+                return Ok(Admitted::Append(Admission {
+                    growth: admission.growth + session.growth,
+                    ..session
+                }));
             }
             LargeCall::Renew { id } => rows.owned(id.primary).map(|_| false)?,
             LargeCall::Stage { id, growth, parts, .. } => {

@@ -173,6 +173,26 @@ fn pending_entries_count_against_the_limits() {
 }
 
 #[test]
+fn a_users_large_commit_counts_towards_the_session_limit() {
+    use haystack_wire::keys::UserKey;
+    use haystack_wire::message::access::Principal;
+    use haystack_wire::message::large::LargeCall;
+
+    let mut log = Log::new();
+    log.store.set_limits(Limits { sessions: 2, ..Limits::default() });
+    let owner = Principal::User(UserKey([1; 8]));
+    let open = LargeCall::OpenAs { owner, primary: FIRST, slots: Vec::new() }.to_command();
+    let mut pending = Pending::default();
+    let Ok(Admitted::Append(admission)) = log.store.admit(&open, &mut pending) else {
+        panic!("there is room")
+    };
+    pending.push(admission);
+    for command in [open, body(&Command::OpenSession)] {
+        assert_eq!(log.store.admit(&command, &mut pending), Err(Refusal::Overloaded));
+    }
+}
+
+#[test]
 fn session_over_its_reply_cache_limit_is_refused_until_it_acknowledges() {
     let mut log = Log::new();
     let key = key(true, 0);
