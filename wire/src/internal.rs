@@ -6,6 +6,7 @@ use crate::database::{DRAFT_PREFIX, LEVEL_4_PREFIXES, UNACKED_PREFIX};
 const START: &[u8] = b"{haystack.";
 /// The length of the gateway's ID, which lies between the hash tag and the queue in the key of its unacknowledged deliveries.
 const GATEWAY_ID_BYTES: usize = 16;
+const DRAFT_ID_BYTES: usize = 16;
 
 /// Whether the key holds an unfinished collection, which dumps and backups leave out.
 pub fn is_draft(key: &[u8]) -> bool {
@@ -28,6 +29,13 @@ pub fn unacked_queue(key: &[u8]) -> Option<&[u8]> {
         .splitn(2, |byte| *byte == b'}')
         .nth(1)?
         .get(GATEWAY_ID_BYTES..)
+}
+
+/// The start of the key that a draft is built for, if `key` is a draft's. It follows a numbered tag and the draft's ID.
+pub fn drafted_key(key: &[u8]) -> Option<&[u8]> {
+    let mut pieces = key.strip_prefix(DRAFT_PREFIX.as_bytes())?.splitn(2, |byte| *byte == b'}');
+    let (number, rest) = (pieces.next()?, pieces.next()?);
+    rest.get(DRAFT_ID_BYTES..).filter(|key| !key.is_empty() && number.iter().all(u8::is_ascii_digit))
 }
 
 #[cfg(test)]

@@ -182,9 +182,7 @@ impl Writer {
         let draft = match flight.draft.take() {
             Some(draft) => draft,
             None if self.mode == Mode::InPlace => Draft::new(key.to_vec().into(), part.kind).into(),
-            None => {
-                Draft::new(draft::temporary_key(key, random().map_err(Outcome::Failed)?), part.kind).into()
-            }
+            None => Draft::new(draft::draft_key(key, random().map_err(Outcome::Failed)?), part.kind).into(),
         };
         flight.draft.insert(draft).accept(part).map_err(Outcome::Invalid)?;
         if self.checks_members && part.kind == Type::SortedSet && part.is_last && part.offset > 0 {

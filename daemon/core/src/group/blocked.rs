@@ -140,7 +140,7 @@ impl Blocked {
             cx.replica.store().filter(|_| !cx.replica.is_over()).ok_or(Unserved::Refused(Refusal::NotReady));
         let at = cx.replica.broadcast.applied();
         let fetches = &mut self.fetches;
-        match store.and_then(|store| evaluate(store, target, at, time, reply_to.downloads, fetches)) {
+        match store.and_then(|store| evaluate(store, target, at, time, reply_to, fetches)) {
             Ok(outcome) => {
                 if let Machine::Data(store) = &mut cx.replica.machine {
                     if let Target::Fetch(keys, selections) = target {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use haystack_wire::codec::{Decode, decode_whole};
 use haystack_wire::database::{Database, reserved_prefix};
 use haystack_wire::grant::{Denial, Grant};
+use haystack_wire::internal::drafted_key;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::client::{
     BorrowedWrite, Command, KEY_LIMIT, Outcome, Refusal, Request, RequestBody,
@@ -47,7 +48,8 @@ struct Check<'a>(&'a Grant);
 
 impl Check<'_> {
     fn key(self, key: &[u8]) -> Result<(), Refusal> {
-        Ok(self.0.check(key).map(drop)?)
+        // Whoever may write a key may build its next value in a draft.
+        Ok(self.0.check(drafted_key(key).unwrap_or(key)).map(drop)?)
     }
 
     fn keys<'k>(self, keys: impl IntoIterator<Item = &'k Bytes>) -> Result<(), Refusal> {

@@ -11,6 +11,7 @@ use haystack_wire::message::data::{
 };
 use haystack_wire::message::fetch::Selector;
 
+use super::ReplyTo;
 use super::fetches::Fetches;
 use super::reads::Target;
 use crate::mutation::mutated;
@@ -96,7 +97,7 @@ pub(super) fn evaluate(
     target: &Target,
     at: LogIndex,
     time: u64,
-    downloads: bool,
+    ReplyTo { downloads, caller, .. }: ReplyTo,
     fetches: &mut Fetches,
 ) -> Result<Outcome, Unserved> {
     let bounded = |response: Response| -> Outcome {
@@ -163,6 +164,9 @@ pub(super) fn evaluate(
             let listing = Listing { prefix, after: after.as_deref(), limit: *limit as usize, values };
             let is_collection =
                 |entry: &Listed| entry.item.value.is_empty() && store.collections().is_collection(&entry.key);
+            // The keys of other databases are removed from the reply later.
+            let is_shown =
+                |entry: &Listed| caller.database.is_none_or(|it| Database::showing(&entry.key) == Some(it));
             match (store.keys().read_page(listing, time).map_err(Unserved::Blocked)?, list) {
                 (Page::Entries(entries, more), Some(list)) if list.omits_locks => {
                     without_locks(store, at, entries, more).into()
@@ -176,7 +180,9 @@ pub(super) fn evaluate(
                     Response::TypedPage { at, entries: entries.into_iter().map(typed).collect(), more }.into()
                 }
                 // These replies cannot hold rows, so a dump or backup would store the collection as an empty string.
-                (Page::Entries(entries, _), _) if values && entries.iter().any(is_collection) => {
+                (Page::Entries(entries, _), _)
+                    if values && entries.iter().any(|it| is_collection(it) && is_shown(it)) =>
+                {
                     Outcome::Refused(Refusal::Collection)
                 }
                 (Page::Entries(entries, more), Some(_)) => Response::Page { at, entries, more }.into(),

@@ -15,6 +15,8 @@ use haystack_wire::slot::slot_of;
 
 /// A draft expires this long after its latest part.
 const DRAFT_TTL_MS: u64 = 10 * 60 * 1000;
+/// The most bytes of the real key that a draft's key repeats.
+const REPEATED_BYTES_MAX: usize = 256;
 
 pub(super) struct Draft {
     /// Where the parts are written. This is the real key if the cluster serves no other client.
@@ -36,6 +38,11 @@ pub(crate) fn temporary_key(key: &[u8], id: u64) -> Bytes {
     let mut tags = (0..u32::MAX).map(|number| format!("{DRAFT_PREFIX}{number}}}"));
     let tag = tags.find(|tag| slot_of(tag.as_bytes()) == slot).expect("every slot has a tag");
     format!("{tag}{id:016x}").into()
+}
+
+/// A temporary key that ends with the start of `key`, so that a user's grant covers both or neither.
+pub(super) fn draft_key(key: &[u8], id: u64) -> Bytes {
+    [&temporary_key(key, id), &key[..key.len().min(REPEATED_BYTES_MAX)]].concat().into()
 }
 
 /// The action that adds the elements of `part` to `base`.

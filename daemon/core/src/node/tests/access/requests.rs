@@ -17,7 +17,7 @@ use haystack_wire::message::inspection::Question;
 use haystack_wire::message::large::{Expected, LargeCall, Part, Piece, Share, Step, Target};
 use haystack_wire::message::latch::{CommitOptions, Envelope};
 use haystack_wire::message::patch::Patch;
-use haystack_wire::message::rows::{Base, Edit, Type};
+use haystack_wire::message::rows::{Base, Edit, Index, RowState, Type};
 
 use super::*;
 use crate::group::confine;
@@ -347,5 +347,49 @@ fn a_confined_administrator_can_neither_inspect_nor_change_the_cluster() {
             lab.exchange(&message)[..],
             [ServerMessage::Admin { reply: AdminReply::Refused(_), .. }]
         );
+    }
+}
+
+#[test]
+fn a_draft_is_granted_with_the_key_that_it_is_for() {
+    let mut lab = Lab::start();
+    let file = lab.add_user("shop", "read,write,db=0,db=5", &[]);
+    lab.connect(&file, 0);
+    let draft = |tag: &str, key: &[u8]| {
+        Bytes::from([format!("{{haystack.draft.{tag}}}0123456789abcdef").as_bytes(), key].concat())
+    };
+    lab.put(&draft("7", &stored(5, "k")), "v");
+    for key in
+        [draft("7", &stored(3, "k")), draft("7", b""), draft("7", b"{haystack.claims.a}"), draft("-7", b"k")]
+    {
+        let outcome = lab.ask(&key, RequestBody::Get { key: key.clone(), stale: false });
+        assert_matches!(outcome, Outcome::Refused(Refusal::Denied(_)), "{key:?}");
+    }
+}
+
+#[test]
+fn a_collection_in_another_database_does_not_fail_a_listing() {
+    let mut lab = Lab::start();
+    let [zero, five] =
+        [("zero", "read,db=0"), ("five", "read,db=5")].map(|(name, it)| lab.add_user(name, it, &[]));
+    let key = stored(5, "{set}");
+    lab.connect_as_root();
+    let rows = vec![RowState { index: Index::Names, subkey: "member".into(), value: Some(Bytes::new()) }];
+    let edit =
+        Edit { kind: Type::Set, base: Base::Empty, metadata: Bytes::new(), expiry: Expiry::Never, rows };
+    let transaction = Transaction::single(key.clone(), Action::Edit(Box::new(edit)));
+    let session = lab.open(&key);
+    lab.ask(&key, command(&Call::Execute { session, seq: 1, ack_below: 1, transaction, remote: Vec::new() }));
+
+    let slots = lab.partition(&key).slots();
+    let list = |database| {
+        command(&Query::List { slots, prefix: stored(database, "{"), after: None, limit: 1000, values: true })
+    };
+    lab.connect(&five, 0);
+    assert_eq!(lab.ask(&key, list(5)), Outcome::Refused(Refusal::Collection));
+    for at in lab.entrances(&key) {
+        lab.connect(&zero, at);
+        let Outcome::Response(response) = lab.ask(&key, list(0)) else { panic!("no page") };
+        assert_matches!(*response, Response::Page { entries, more: false, .. } if entries.is_empty());
     }
 }
