@@ -112,6 +112,7 @@ fn give_key(
 ) -> Result<UserKey, Failure> {
     let mut editor = Editor::open(context)?;
     let mut key = unused;
+    let mut is_from_file = false;
     editor.change(|reading| {
         if !reading.keys.contains(&primary) {
             return Err(Failure::usage(format!(
@@ -121,8 +122,15 @@ fn give_key(
         }
         let user = existing(name, in_effect(reading, name)).map_err(|problem| refused(&problem))?;
         key = user.key.unwrap_or(unused);
+        is_from_file = reading.shared.entry(name).is_none();
         user.key.is_none().then(|| change_to(Some(User { key: Some(key), ..user }), name, reading, context)).transpose()
     })?;
     editor.confirm(CATCHES_UP);
+    if is_from_file {
+        say(&format!(
+            "{name} was defined in the hosts' files, and is now a user of the cluster. Editing those files no longer changes or \
+             revokes it: use `haystackctl user`, as in `haystackctl user remove {name}`"
+        ));
+    }
     Ok(key)
 }

@@ -8,7 +8,7 @@ use haystack_client::{
     BlockingClient, ClientError, Condition, Error, KeyRing, LockOptions, Op, Refusal, Txn,
 };
 use haystack_e2e::operations::spread_keys;
-use haystack_e2e::{Cluster, binary, poll, text};
+use haystack_e2e::{Cluster, binary, ctl_command, feed, poll, text};
 use haystack_wire::keys::new_cluster_key;
 use haystack_wire::message::client::VALUE_LIMIT;
 
@@ -121,4 +121,40 @@ fn databases_and_keys_survive_a_restore() {
     let client = connect(&new, &key);
     assert_eq!(client.get("{haystack.db05.fa}cart").unwrap().unwrap().value, "full");
     assert!(denial(client.get("cart")).starts_with("the user has no access to database 0"));
+}
+
+#[test]
+fn giving_a_key_to_a_user_of_the_hosts_files_says_that_they_no_longer_apply() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path());
+    let from = dir.path().join("cluster.key");
+    let give =
+        || store.cluster.order(&["key", "client", "--user", "default", "--from", from.to_str().unwrap()]);
+    let said = give();
+    assert!(said.contains("`haystackctl user remove default`"), "{said}");
+    assert!(!give().contains("user remove"));
+}
+
+#[test]
+fn a_confined_key_loads_a_collection_of_several_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path());
+    store.cluster.order(&["user", "add", "web", "--db", "5", "--prefix", "web/"]);
+    let file = dir.path().join("web.key");
+    fs::write(&file, key_of(&store, dir.path(), "web")).unwrap();
+    let load = |key: &str| {
+        let record = |offset: u64| {
+            let (more, elements) = (offset == 0, serde_json::json!([[offset.to_string(), offset]]));
+            serde_json::json!({ "key": key, "type": "zset", "offset": offset, "more": more, "elements": elements })
+        };
+        let args = ["--timeout=60", "load", "-", "--db", "5", "--key-file", file.to_str().unwrap()];
+        let mut command = ctl_command(&store.cluster.addresses().join(","), &args);
+        feed(&mut command, format!("{}\n{}\n", record(0), record(1)).as_bytes())
+    };
+    let [granted, refused] = ["web/ranks", "ranks"].map(load);
+    assert!(granted.status.success(), "{}", text(&granted.stderr));
+    assert!(text(&refused.stderr).contains("prefixes covers \"ranks\""), "{}", text(&refused.stderr));
+    let mut redis = store.raw(0);
+    assert_eq!(redis.ask(&["AUTH", "root's password"]), "+OK");
+    assert_eq!(redis.pipeline("SELECT 5; ZCARD web/ranks; DBSIZE"), "+OK; :2; :1");
 }
