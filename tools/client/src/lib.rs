@@ -113,6 +113,7 @@ pub use haystack_client_core::{
     Timeouts, Usage, Wait,
 };
 pub use haystack_wire::address::DEFAULT_PORT;
+pub use haystack_wire::grant::Denial;
 pub use haystack_wire::ids::{
     ClusterId, DEFAULT_CLUSTER_NAME, GroupId, LogIndex, NodeId, SessionId, Version,
 };
