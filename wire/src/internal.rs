@@ -34,7 +34,8 @@ pub fn unacked_queue(key: &[u8]) -> Option<&[u8]> {
 /// The start of the key that a draft is built for, if `key` is a draft's. It follows a numbered tag and the draft's ID.
 pub fn drafted_key(key: &[u8]) -> Option<&[u8]> {
     let mut pieces = key.strip_prefix(DRAFT_PREFIX.as_bytes())?.splitn(2, |byte| *byte == b'}');
-    let (number, rest) = (pieces.next()?, pieces.next()?);
+    let number = pieces.next()?;
+    let rest = pieces.next()?;
     rest.get(DRAFT_ID_BYTES..).filter(|key| !key.is_empty() && number.iter().all(u8::is_ascii_digit))
 }
 

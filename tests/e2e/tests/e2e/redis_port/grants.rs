@@ -144,7 +144,8 @@ fn a_confined_key_loads_a_collection_of_several_records() {
     fs::write(&file, key_of(&store, dir.path(), "web")).unwrap();
     let load = |key: &str| {
         let record = |offset: u64| {
-            let (more, elements) = (offset == 0, serde_json::json!([[offset.to_string(), offset]]));
+            let more = offset == 0;
+            let elements = serde_json::json!([[offset.to_string(), offset]]);
             serde_json::json!({ "key": key, "type": "zset", "offset": offset, "more": more, "elements": elements })
         };
         let args = ["--timeout=60", "load", "-", "--db", "5", "--key-file", file.to_str().unwrap()];
