@@ -36,7 +36,7 @@
 //! | The decision names a log index for each partition, and parts that were staged later are discarded | A delayed copy of a `Stage` must not be applied again |
 //! | The primary keeps a committed record until no slot's owner has parts left | Parts without a record count as aborted |
 //! | A backup waits while a primary has a committed record, and delays new decisions meanwhile | A backup ignores parts, which is right only for undecided ones |
-//! | A commit with unlocked keys is aborted if a backup may have frozen the primary while it was open | The backup may have a later write of such a key, and would lack the commit that precedes that write |
+//! | A commit with unlocked keys or scopes is aborted if a backup may have frozen the primary while it was open | The backup may have a later write of such a key, and would lack the commit that precedes that write |
 //! | A partition does not split while it has a staged move | The rows would end up in another partition |
 //!
 //! # Progress

@@ -15,7 +15,7 @@ use crate::coordinator::Phase;
 use crate::data::{Answer, Form, Request, copied, decode_decision};
 use crate::error::{Error, Ticket};
 use crate::groups::Groups;
-use crate::large::committed;
+use crate::large::{committed, conflict};
 use crate::ops::{Entry, State};
 use crate::stats::Stats;
 use crate::step::{Backoff, Step};
@@ -152,6 +152,8 @@ impl Answered<'_> {
             }
             Outcome::Executed { at, .. } => Step::Answer(committed(*at)),
             Outcome::NeverApplies | Outcome::SessionExpired if op.is_void(self.attempt) => Step::Late,
+            // The caller takes its latch anew, as if that had been lost before its check.
+            Outcome::NeverApplies if op.run().is_some_and(|run| !run.may_restart()) => conflict(),
             Outcome::NeverApplies => {
                 // A backup may have overtaken the commit. No copy of this decision can apply, so another may follow.
                 if op.run().is_some_and(|run| run.has_unlocked())

@@ -261,7 +261,9 @@ impl Run {
     pub(super) fn encode_decision(&self, (session, seq): (SessionId, u64), ack_below: u64) -> Option<Bytes> {
         let shares = self.attempt.shares.iter().map(|staging| staging.share).collect();
         let call = LargeCall::Decide { session, seq, ack_below, id: self.attempt.id?, shares };
-        let options = CommitOptions { is_immediate: self.has_unlocked(), ..CommitOptions::default() };
+        // Nothing holds a latch's scopes or the unlocked keys until the decision, so no backup may come before it.
+        let is_immediate = self.latch.is_some() || self.has_unlocked();
+        let options = CommitOptions { is_immediate, ..CommitOptions::default() };
         Some(Envelope::wrap(options, &call.to_command()))
     }
 

@@ -3,11 +3,13 @@
 //! None of this state is replicated. A new leader starts again from the records and parts in its store, and every call
 //! that it sends may be repeated.
 //!
-//! A commit with unlocked keys takes effect before its decision (wire/client/src/large/unlocked.rs), so no backup may fall
-//! between the two. A backup's holds overlap in all partitions, and a held partition decides nothing. A backup that has a
-//! write from after the commit's `Open` has therefore frozen the primary after that `Open`, in whatever order its holds
-//! were served. So it suffices that the primary's leader appends such an *immediate* decision only if it has appended the
-//! `Open` and served no hold since, and that it serves no hold while such a decision may still be applied.
+//! A commit with unlocked keys (wire/client/src/large/unlocked.rs) or with scopes takes effect before its decision, so no
+//! backup may fall between the two.
+//!
+//! A backup's holds overlap in all partitions, and a held partition decides nothing. A backup that has a write from after
+//! the commit's `Open` has therefore frozen the primary after that `Open`, in whatever order its holds were served. So it
+//! suffices that the primary's leader appends such an *immediate* decision only if it has appended the `Open` and served no
+//! hold since, and that it serves no hold while such a decision may still be applied.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -158,7 +160,7 @@ impl LargeCommits {
         {
             *renewed = cx.now;
         }
-        if matches!(call, Some(LargeCall::Open { .. })) {
+        if matches!(call, Some(LargeCall::Open { .. } | LargeCall::OpenAs { .. })) {
             self.unheld_from.get_or_insert_with(|| cx.replica.broadcast.len());
         }
         let mut is_immediate = false;
