@@ -60,6 +60,8 @@ levels! {
         FieldLists,
         /// Users with databases or a key, and the owners of sessions. `PeerMessage::ForwardFor` needs it only of the link's ends.
         Grants,
+        /// `Query::WatchWhole`.
+        WholeChanges,
     }
 }
 

@@ -117,6 +117,7 @@ mod split_tree;
 mod stats;
 mod subscriptions;
 mod tables;
+mod tears;
 mod tombstones;
 mod tree;
 mod watches;

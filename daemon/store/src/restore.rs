@@ -86,6 +86,7 @@ impl Restore {
         let mut store = Store::new(group, first, last, limits);
         store.keys.rows.applied = id.index;
         store.keys.rows.removals = Removals::new(store.slots(), id.index);
+        store.keys.rows.tears.floor = id.index;
         Self {
             id,
             store,

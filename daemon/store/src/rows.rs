@@ -23,6 +23,7 @@ use crate::records::Records;
 use crate::removals::Removals;
 use crate::stats::StoreStats;
 use crate::tables::{Table, Trees, leading_number};
+use crate::tears::Tears;
 use crate::tombstones::Tombstones;
 use crate::tree::{COPIED_MAX, Change, Column, Contents, Large, Shape, Stored};
 
@@ -41,6 +42,7 @@ pub struct Rows {
     pub(super) tombstones: Tombstones,
     pub(super) named_locks: NamedLocks,
     pub(super) removals: Removals,
+    pub(super) tears: Tears,
     /// The running digest of the slot range, records and tables. Sessions have a separate digest.
     pub(super) digest: Digest,
     pub(super) overlays: Overlays,
@@ -69,6 +71,7 @@ impl Rows {
             tombstones: Tombstones::default(),
             named_locks: NamedLocks::default(),
             removals: Removals::new(SlotRange { first, last }, LogIndex::ZERO),
+            tears: Tears::default(),
             digest: Digest::new(group, first, last),
             overlays: Overlays::default(),
             stats: StoreStats::default(),

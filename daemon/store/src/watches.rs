@@ -16,8 +16,9 @@ mod feeds;
 mod history;
 mod payloads;
 
+use bytes::Bytes;
 use haystack_wire::ids::{LogIndex, Slot};
-use haystack_wire::message::data::{PATTERN_BYTES_MAX, Pattern, WATCHERS_MAX};
+use haystack_wire::message::data::{Event, EventKind, PATTERN_BYTES_MAX, Pattern, WATCHERS_MAX};
 
 use crate::rows::Rows;
 use crate::subscriptions::Subscriptions;
@@ -64,6 +65,32 @@ impl Watches<'_> {
             Some(_) => Coverage::Complete,
             None => Coverage::Lost,
         }
+    }
+
+    /// Whether a change that arrives in steps may begin at or after `from`, which the history must cover.
+    pub fn may_be_torn(self, pattern: &Pattern, from: LogIndex) -> bool {
+        let Pattern::Prefix(prefix) = pattern else { return false };
+        let floor = self.rows.tears.floor;
+        // A tear below the floor has left a trace. That of a commit is a change in the same entry. That of a flush is a
+        // deletion, or a key that has yet to be freed.
+        let has_trace = || {
+            let (events, next) = self.changes(pattern, from);
+            let is_trace = |event: &Event| event.version.index < floor || event.kind == EventKind::Deleted;
+            next.is_some() || events.iter().any(is_trace) || !self.rows.tombstones.is_empty()
+        };
+        self.rows.tears.is_ahead(prefix, from) || from < floor && has_trace()
+    }
+
+    /// Whether [`Self::may_be_torn`] can hold for any watcher.
+    pub fn may_have_tears(self) -> bool {
+        !self.rows.tears.is_empty()
+    }
+
+    /// The prefixes that have a subscription.
+    pub(super) fn prefixes(self) -> impl Iterator<Item = Bytes> {
+        self.subscriptions
+            .patterns()
+            .filter_map(|it| if let Pattern::Prefix(prefix) = it { Some(prefix) } else { None })
     }
 
     /// How close the subscriptions are to the nearer of their two limits, on a scale up to [`WATCHERS_MAX`].

@@ -115,9 +115,9 @@ pub(super) fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
         Query::List { prefix, after, .. }
         | Query::ListTyped { prefix, after, .. }
         | Query::ListFlushable { prefix, after, .. } => (&[], &[], [Some(prefix), after.as_ref()]),
-        Query::Watch { pattern, .. } | Query::ChangesTyped { pattern, .. } => {
-            (&[], &[], [Some(pattern.bytes()), None])
-        }
+        Query::Watch { pattern, .. }
+        | Query::ChangesTyped { pattern, .. }
+        | Query::WatchWhole { pattern, .. } => (&[], &[], [Some(pattern.bytes()), None]),
     };
     let awaited = awaited.iter().map(|awaited| &awaited.key);
     keys.iter().map(|wanted| &wanted.key).chain(awaited).chain(others.into_iter().flatten())

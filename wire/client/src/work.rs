@@ -69,6 +69,7 @@ impl Work {
                     | Query::ListTyped { slots, .. }
                     | Query::ListFlushable { slots, .. }
                     | Query::Watch { slots, .. }
+                    | Query::WatchWhole { slots, .. }
                     | Query::ChangesTyped { slots, .. },
                 ),
             ) => Some(*slots),
@@ -154,9 +155,10 @@ impl Work {
             Self::Request(Request::Query(query)) => !matches!(
                 query,
                 Query::Watch { .. }
+                    | Query::AwaitRelease { .. }
+                    | Query::WatchWhole { .. }
                     | Query::ChangesTyped { .. }
                     | Query::Wait { .. }
-                    | Query::AwaitRelease { .. }
             ),
             Self::Request(
                 Request::Get { stale: false, .. }

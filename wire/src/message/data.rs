@@ -423,6 +423,22 @@ pub enum Query {
         /// The position of the first change to return.
         from: LogIndex,
     },
+    /// Continues a [`Self::Watch`] for a watcher that keeps a copy. The answer is also [`Response::HistoryLost`] if a flush
+    /// or a large commit may begin to arrive in steps at or after `from`. It needs feature level 9.
+    WatchWhole {
+        /// See [`Self::Watch`].
+        slots: SlotRange,
+        /// The history that `from` belongs to.
+        history: HistoryId,
+        /// The keys.
+        pattern: Pattern,
+        /// The position of the first change to return.
+        from: LogIndex,
+        /// How long the leader may hold the request.
+        wait_ms: u32,
+        /// Whether to answer like [`Self::ChangesTyped`], which never waits.
+        typed: bool,
+    },
     /// Like [`Self::Read`], but lets the client detect writes between two reads, even for absent keys. Answered by
     /// [`Response::Observed`] or [`Response::TooLarge`], or by [`Response::Fetched`] if a key holds a collection.
     Observe {

@@ -187,7 +187,9 @@ impl Check<'_> {
             | Query::ListFlushable { prefix, .. } => {
                 return Ok(Some(self.0.check(prefix)?));
             }
-            Query::Watch { pattern, .. } | Query::ChangesTyped { pattern, .. } => match pattern {
+            Query::Watch { pattern, .. }
+            | Query::ChangesTyped { pattern, .. }
+            | Query::WatchWhole { pattern, .. } => match pattern {
                 Pattern::Key(key) => self.key(key)?,
                 Pattern::Prefix(prefix) => return Ok(Some(self.0.check(prefix)?)),
                 Pattern::Feed(_) => return needs_all_keys(),

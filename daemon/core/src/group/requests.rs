@@ -36,7 +36,7 @@ use super::resolver::Resolver;
 use super::trackers::Trackers;
 use super::waiting::{Awaited, Waiter, Waiting};
 use super::waits::Waits;
-use super::watchers::{Watch, Watchers, typed_changes};
+use super::watchers::{Poll, Watch, Watchers, typed_changes};
 use super::{Handled, Machine, ReplyTo, Sink};
 use crate::broadcast::ProposeError;
 use crate::mutation::{mutate, mutated};
@@ -221,22 +221,33 @@ impl Requests {
                 }
                 self.keep_journal(cx.replica);
             }
-            Ok(Query::Watch { history, .. } | Query::ChangesTyped { history, .. })
-                if history != cx.replica.history() =>
-            {
+            Ok(
+                Query::Watch { history, .. }
+                | Query::ChangesTyped { history, .. }
+                | Query::WatchWhole { history, .. },
+            ) if history != cx.replica.history() => {
                 cx.reply(reply_to, id, Response::HistoryLost.into());
             }
-            Ok(Query::ChangesTyped { slots, pattern, from, .. }) => {
-                match typed_changes(cx.replica, slots, &pattern, from) {
+            Ok(
+                ref query @ (Query::ChangesTyped { slots, ref pattern, from, .. }
+                | Query::WatchWhole { slots, ref pattern, from, typed: true, .. }),
+            ) => {
+                let is_whole = matches!(query, Query::WatchWhole { .. });
+                match typed_changes(cx.replica, slots, pattern, Poll { from, is_whole }) {
                     Ok(response) => cx.reply(reply_to, id, response.into()),
                     Err(refusal) => return cx.refuse(reply_to, id, refusal),
                 }
             }
             Ok(Query::Watch { slots, pattern, from, wait_ms, .. }) => {
-                let watch = Watch { slots, pattern, from, wait_ms };
-                if let Some(subscribe) = self.watchers.on_watch(cx, &mut self.waiting, reply_to, id, watch) {
-                    self.on_command(cx, reply_to, id, &subscribe, || false);
-                }
+                self.on_watch(cx, reply_to, id, Watch { slots, pattern, from, wait_ms, is_whole: false });
+            }
+            Ok(Query::WatchWhole { slots, pattern, from, wait_ms, .. }) => {
+                self.on_watch(
+                    cx,
+                    reply_to,
+                    id,
+                    Watch { slots, pattern, from: Some(from), wait_ms, is_whole: true },
+                );
             }
             Ok(Query::Owner(asked)) => match cx.replica.store().and_then(|it| it.transaction_owner(asked)) {
                 Some(ownership) => cx.reply(reply_to, id, Response::Owner(asked, ownership).into()),
@@ -245,6 +256,12 @@ impl Requests {
             Err(_) => return cx.refuse(reply_to, id, Refusal::Malformed),
         }
         Handled::Taken
+    }
+
+    fn on_watch(&mut self, cx: &mut Context<'_>, reply_to: ReplyTo, id: u64, watch: Watch) {
+        if let Some(subscribe) = self.watchers.on_watch(cx, &mut self.waiting, reply_to, id, watch) {
+            self.on_command(cx, reply_to, id, &subscribe, || false);
+        }
     }
 
     fn on_track_request(

@@ -19,8 +19,16 @@ use crate::store::{ByPattern, Coverage, Store};
 /// remaining watchers get an empty response and poll again, which spreads the work over many loop iterations.
 const WAKE_BUDGET: usize = 16 * 1024;
 
-/// The waiting requests of one pattern, each with the log index from which it wants the changes.
-type Polls = BTreeMap<Ticket, LogIndex>;
+/// The changes of a pattern that a request wants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Poll {
+    pub(super) from: LogIndex,
+    /// Whether a change that arrives in steps ends the watch.
+    pub(super) is_whole: bool,
+}
+
+/// The waiting requests of one pattern.
+type Polls = BTreeMap<Ticket, Poll>;
 
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
@@ -34,12 +42,12 @@ impl Watchers {
     /// Removes a request that has timed out, and returns its response.
     pub(super) fn time_out(&mut self, replica: &Replica, ticket: Ticket, pattern: &Pattern) -> Response {
         let (_, polls) = self.by_pattern.get_or_insert_with(pattern, |own| (own, Polls::new()));
-        let from = polls.remove(&ticket).expect("a waiting watch is listed under its pattern");
+        let poll = polls.remove(&ticket).expect("a waiting watch is listed under its pattern");
         if polls.is_empty() {
             self.by_pattern.remove(pattern);
         }
         self.len -= 1;
-        changes(replica, pattern, from, from.max(self.seen))
+        changes(replica, pattern, poll, self.seen)
     }
 
     /// Removes the requests that match a change at or after [`Self::seen`].
@@ -82,7 +90,7 @@ impl Watchers {
         id: u64,
         watch: Watch,
     ) -> Option<Bytes> {
-        let Watch { slots, pattern, from, wait_ms } = watch;
+        let Watch { slots, pattern, from, wait_ms, is_whole } = watch;
         let applied = cx.replica.broadcast.applied();
         let store = cx.replica.store()?;
         if let Err(refusal) = check_position(cx.replica, store, slots, from) {
@@ -99,7 +107,7 @@ impl Watchers {
         }) else {
             return Some(encode_whole(&Call::Subscribe { slots, pattern, from }));
         };
-        let response = match changes(cx.replica, &pattern, from, from) {
+        let response = match changes(cx.replica, &pattern, Poll { from, is_whole }, from) {
             Response::Changes { next, events } if events.is_empty() && next == applied && wait_ms > 0 => {
                 // An established watcher gets a retryable refusal, so that new watchers cannot displace it.
                 if is_full {
@@ -111,7 +119,7 @@ impl Watchers {
                 }
                 let (own, polls) = self.by_pattern.get_or_insert_with(&pattern, |own| (own, Polls::new()));
                 let waiter = Waiter { reply_to, id, awaited: Awaited::Change(own.clone()) };
-                polls.insert(waiting.insert_poll(cx.now, wait_ms, waiter), applied);
+                polls.insert(waiting.insert_poll(cx.now, wait_ms, waiter), Poll { from: applied, is_whole });
                 self.len += 1;
                 return None;
             }
@@ -138,13 +146,13 @@ impl Watchers {
         for (pattern, polls) in changed {
             // Watchers of one pattern mostly wait at the same position, so build one response per position.
             for same in Vec::from_iter(polls).chunk_by(|a, b| a.1 == b.1) {
-                let (_, from) = same[0];
-                let response = (budget > 0).then(|| changes(cx.replica, &pattern, from, from.max(self.seen)));
+                let (_, poll) = same[0];
+                let response = (budget > 0).then(|| changes(cx.replica, &pattern, poll, self.seen));
                 let events =
                     if let Some(Response::Changes { events, .. }) = &response { events.len() } else { 0 };
                 for (ticket, _) in same {
                     let copy = response.as_ref().filter(|_| budget > 0).cloned();
-                    let response = copy.unwrap_or(Response::Changes { next: from, events: Vec::new() });
+                    let response = copy.unwrap_or(Response::Changes { next: poll.from, events: Vec::new() });
                     waiting.answer(cx, *ticket, response);
                     budget = budget.saturating_sub(events);
                 }
@@ -161,6 +169,8 @@ pub(super) struct Watch {
     pub(super) pattern: Pattern,
     pub(super) from: Option<LogIndex>,
     pub(super) wait_ms: u32,
+    /// See [`Poll::is_whole`].
+    pub(super) is_whole: bool,
 }
 
 /// Checks that the replica can serve a watcher of these slots at this position.
@@ -176,19 +186,20 @@ fn check_position(
     if is_behind || replica.is_over() || !replica.is_settled() { Err(Refusal::NotReady) } else { Ok(()) }
 }
 
-/// The response to a `ChangesTyped` query. The caller has checked its history ID.
+/// The response to a query for typed changes. The caller has checked its history ID.
 pub(super) fn typed_changes(
     replica: &Replica,
     slots: SlotRange,
     pattern: &Pattern,
-    from: LogIndex,
+    poll: Poll,
 ) -> Result<Response, Refusal> {
+    let from = poll.from;
     if matches!(pattern, Pattern::Feed(_)) {
         return Err(Refusal::Malformed);
     }
     let store = replica.store().ok_or(Refusal::NotReady)?;
     check_position(replica, store, slots, Some(from))?;
-    let response = changes(replica, pattern, from, from);
+    let response = changes(replica, pattern, poll, from);
     let Response::Changes { next, events } = response else { return Ok(response) };
     let types: Vec<_> = store.watches().changed_types(pattern, from).take(events.len()).collect();
     if types.iter().all(Option::is_none) {
@@ -197,11 +208,15 @@ pub(super) fn typed_changes(
     Ok(bounded(Response::TypedChanges { next, events, types }))
 }
 
-/// The response to a watcher at position `from`. The scan begins at `start`, since no earlier change matches.
-fn changes(replica: &Replica, pattern: &Pattern, from: LogIndex, start: LogIndex) -> Response {
-    match replica.store().filter(|store| store.watches().coverage(pattern, from, 0) != Coverage::Lost) {
+/// The response to a poll. None of its changes is below `start`.
+fn changes(replica: &Replica, pattern: &Pattern, Poll { from, is_whole }: Poll, start: LogIndex) -> Response {
+    let is_lost = |store: &Store| {
+        store.watches().coverage(pattern, from, 0) == Coverage::Lost
+            || is_whole && store.watches().may_be_torn(pattern, from)
+    };
+    match replica.store().filter(|store| !is_lost(store)) {
         Some(store) => {
-            let (events, next) = store.watches().changes(pattern, start);
+            let (events, next) = store.watches().changes(pattern, from.max(start));
             bounded(Response::Changes { next: next.unwrap_or(replica.broadcast.applied()), events })
         }
         None => Response::HistoryLost,

@@ -8,15 +8,16 @@ mod catch_up;
 mod places;
 mod shared;
 
-use haystack_client_core::data::{Answer, TaskError, Watcher};
+use haystack_client_core::data::{Answer, Request, Tag, TaskError, Watcher};
 use haystack_client_core::{Error, Usage};
 use haystack_commands::protocol::Limit;
 use haystack_wire::ids::Slot;
+use haystack_wire::level::Feature;
 
 pub(crate) use self::catch_up::{CatchUp, Ending};
 pub(crate) use self::places::{Claim, Places};
 pub(crate) use self::shared::{PrefixWatches, charged_bytes};
-use super::backend::{Failure, Outcome};
+use super::backend::{Backend, Failure, Outcome};
 
 /// A reply ends with the page or the log entry that reaches this size.
 const REPLY_BYTES: usize = 1 << 20;
@@ -24,6 +25,12 @@ const REPLY_BYTES: usize = 1 << 20;
 /// Makes a watcher show the keys as Redis clients see them.
 fn for_redis(watcher: Watcher) -> Watcher {
     watcher.with_types().without_reserved_keys()
+}
+
+/// Takes a watcher's next request. The feature level can rise while it runs.
+fn next_request(watcher: &mut Watcher, backend: &Backend) -> Option<(Tag, Request)> {
+    watcher.set_keeps_copy(backend.level.read().has(Feature::WholeChanges));
+    watcher.poll_request(backend.client.map()?, backend.now)
 }
 
 /// An outcome as a watcher takes it. It only needs to tell a split from a failure that it may retry.

@@ -143,7 +143,21 @@ impl Keyspace {
         for key in self.watched_flushed_keys() {
             self.free_if_expired(&key);
         }
+        let prefixes = self.recorder.watches(&self.rows).prefixes();
+        let torn = prefixes.filter(|prefix| self.just_flushed(prefix).next().is_some()).collect();
+        self.rows.tears.note(torn, self.rows.applied, None, &self.recorder.subscriptions);
         Flush::verdict(slots, true)
+    }
+
+    /// The records with a prefix that the current entry has hidden. Its tombstones hide all records of their scopes but a
+    /// few locks, so little time goes to passing others.
+    fn just_flushed<'a>(&'a self, prefix: &'a Bytes) -> impl Iterator<Item = Record<'a>> {
+        let own = self.rows.tombstones.iter().filter(|it| it.below == self.rows.current_version().index);
+        own.flat_map(move |it| {
+            scopes::walk(self.rows.records(), &it.scope, prefix)
+                .take_while(move |row| row.key.starts_with(prefix))
+                .filter(move |row| it.hides(&row.key, row.version))
+        })
     }
 
     /// As many of the hidden keys that have watchers as one entry may free. A key may be listed twice.
@@ -154,18 +168,7 @@ impl Keyspace {
                 _ if keys.len() == WATCHED_MAX => break,
                 Pattern::Key(key) => keys.extend(self.rows.is_flushed(&key).then_some(key)),
                 Pattern::Prefix(prefix) => {
-                    // This entry's tombstones hide all records of their scopes but a few locks, so little time goes to
-                    // passing others.
-                    let own = self
-                        .rows
-                        .tombstones
-                        .iter()
-                        .filter(|it| it.below == self.rows.current_version().index);
-                    let rows = own.flat_map(|it| {
-                        scopes::walk(self.rows.records(), &it.scope, &prefix)
-                            .take_while(|row| row.key.starts_with(&prefix))
-                            .filter(|row| it.hides(&row.key, row.version))
-                    });
+                    let rows = self.just_flushed(&prefix);
                     keys.extend(rows.take(WATCHED_MAX - keys.len()).map(|row| row.share_key()));
                 }
                 Pattern::Feed(_) => {}

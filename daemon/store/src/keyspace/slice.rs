@@ -13,7 +13,7 @@ use haystack_wire::slot::slot_of;
 use super::Keyspace;
 use crate::collections::Editor;
 use crate::large::{Staged, keep_joined, take_joined};
-use crate::layout::{Collection, CollectionId};
+use crate::layout::{Collection, CollectionId, holder};
 use crate::tables::Table;
 use crate::tree::COPIED_MAX;
 
@@ -21,6 +21,8 @@ use crate::tree::COPIED_MAX;
 const BYTES_PER_WORK: usize = 512;
 /// A slice ends, even within a part, once it has rewritten strings of this many bytes to change their expiry.
 const TOUCHED_BYTES_MAX: usize = 512 << 10;
+/// The search for a commit's lock under a prefix passes this many others, and then assumes that there is one.
+const OTHER_LOCKS_MAX: usize = 256;
 
 /// One entry's work on a commit.
 struct Slice<'a> {
@@ -49,10 +51,35 @@ impl Keyspace {
             slice.run(&staged);
         }
         // A prefix must not outlive the fragments, even if they were discarded.
-        if !slice.keys.large_commits().has_parts(id) {
+        if slice.keys.large_commits().has_parts(id) {
+            slice.keys.note_tears(id);
+        } else {
             take_joined(&mut slice.keys.rows, id);
         }
         slice.has_written_primary
+    }
+
+    /// Notes the watched prefixes in which the current slice has changed a key, while the commit still holds another.
+    fn note_tears(&mut self, id: TransactionId) {
+        let watches = self.recorder.watches(&self.rows);
+        let mut changed: Vec<_> = watches.changed_keys(self.rows.current_version().index).collect();
+        if changed.is_empty() {
+            return;
+        }
+        changed.sort_unstable_by(|a, b| a[..].cmp(&b[..]));
+        let has_changed = |prefix: &[u8]| {
+            let first = changed.partition_point(|key| key[..] < *prefix);
+            changed.get(first).is_some_and(|key| key.starts_with(prefix))
+        };
+        let is_held = |prefix: &[u8]| {
+            let mut locks = self.rows.table(Table::Locks).range(prefix, None).enumerate();
+            locks.any(|(passed, row)| passed == OTHER_LOCKS_MAX || holder(&row) == Some(id))
+        };
+        // Only the first step counts, so that a watch that begins after it is not reset again.
+        let is_torn =
+            |prefix: &Bytes| has_changed(prefix) && !self.rows.tears.is_from(prefix, id) && is_held(prefix);
+        let torn = watches.prefixes().filter(is_torn).collect();
+        self.rows.tears.note(torn, self.rows.applied, Some(id), &self.recorder.subscriptions);
     }
 }
 

@@ -112,6 +112,7 @@ impl Rows {
             tombstones,
             named_locks,
             removals: self.removals.clone(),
+            tears: self.tears.clone(),
             digest: Digest::new(new, at, self.last).with(moved),
             overlays: Overlays::default(),
             stats: StoreStats::default(),

@@ -133,6 +133,7 @@ impl GroupState {
             | Query::ListFlushable { .. }
             | Query::ChangesTyped { .. }
             | Query::Owner(_)
+            | Query::WatchWhole { .. }
             | Query::Census { .. } => Err(Refusal::Malformed),
             Query::Watch { .. } => Ok(Response::Changes { next: at, events: Vec::new() }.into()),
         }

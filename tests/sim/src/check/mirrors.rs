@@ -36,6 +36,8 @@ pub(crate) struct Mirror {
     keys: BTreeMap<Bytes, Bytes>,
     pub(crate) is_synced: bool,
     states: Vec<State>,
+    /// When the watcher was first reset although the history was complete.
+    pub(crate) torn_at: Option<u64>,
 }
 
 impl Mirror {
@@ -70,6 +72,9 @@ type Histories<'a> = Vec<(&'a Bytes, &'a [Changed])>;
 pub(crate) fn check<'a>(mirrors: impl IntoIterator<Item = &'a Mirror>, references: &ReferenceLogs) -> Check {
     let histories = references.histories();
     for mirror in mirrors {
+        let is_explained =
+            mirror.torn_at.is_none_or(|at| references.torn_at.is_some_and(|first| first <= at));
+        ensure!(is_explained, Watch, "a watcher of {:?} was reset without a reason", mirror.prefix);
         let mut partitions: BTreeMap<GroupId, Histories> = BTreeMap::new();
         for (key, (group, past)) in histories.iter().filter(|(key, _)| key.starts_with(&mirror.prefix)) {
             partitions.entry(*group).or_default().push((key, past));

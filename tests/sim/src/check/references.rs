@@ -38,6 +38,8 @@ pub(crate) struct ReferenceLogs {
     pub(crate) commits: Vec<Commit>,
     /// The evictions in all groups, in the same order.
     pub(crate) evictions: Vec<Eviction>,
+    /// When a replica first had a change that reaches watchers in steps, or a snapshot that may conceal one.
+    pub(crate) torn_at: Option<u64>,
 }
 
 /// The directory's decisions since the simulator last collected them.

@@ -240,6 +240,9 @@ impl Seen {
             let checks_rows =
                 self.entered || applied.0 / ROW_CHECK_PERIOD != self.applied.0 / ROW_CHECK_PERIOD;
             self.applied = applied;
+            if group.store().is_some_and(|store| store.watches().may_have_tears()) {
+                references.torn_at.get_or_insert_with(crate::clock::time);
+            }
             if let Some(reference) = references.get(id) {
                 reference.has_state(who, view, applied, group.machine().digest())?;
                 if let Some(store) = group.store().filter(|it| checks_rows || it.keys().is_flushing()) {

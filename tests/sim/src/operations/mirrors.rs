@@ -52,9 +52,9 @@ async fn follow(io: &mut Io, mut driver: Driver<Watcher>) -> Check {
                 driver.step(io, wakes).await;
                 continue;
             }
-            Err(TaskError::HistoryLost)
-                if io.mix.has_bulk || io.mix.is_short_of_memory || io.now() > HISTORY_AGE =>
-            {
+            Err(TaskError::HistoryLost) => {
+                let may_be_lost = io.mix.has_bulk || io.mix.is_short_of_memory || io.now() > HISTORY_AGE;
+                io.observed().mirrors[number].torn_at = (!may_be_lost).then(|| io.now());
                 io.count("mirrors_reset");
                 break;
             }

@@ -8,8 +8,8 @@ use super::connection::{Connection, command};
 use super::histories::changes::Watcher;
 use super::replies::{fate, unexpected};
 use super::units;
+use crate::check::Check;
 use crate::check::mirrors::{NAMES, PREFIX};
-use crate::check::{Check, ensure};
 use crate::operations::watches::HISTORY_AGE;
 
 /// The databases that other clients flush.
@@ -54,7 +54,9 @@ async fn advance(io: &mut Connection, number: usize) -> Check {
     let [Reply::Bulk(cursor), Reply::Array(events)] = &parts[..] else { return Err(unexpected(&reply)) };
     let mut ledger = io.ledger();
     if cursor == "0" {
-        ensure!(io.settings.loses_changes || io.now() > HISTORY_AGE, Watch, "{line} returned {reply:?}");
+        if !io.settings.loses_changes && io.now() <= HISTORY_AGE {
+            ledger.watchers[number].mirror.torn_at.get_or_insert_with(|| io.now());
+        }
         ledger.watchers.push(Watcher::new(database));
         ledger.count("mirrors_reset");
         return Ok(());

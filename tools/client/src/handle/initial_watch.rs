@@ -21,7 +21,7 @@ pub enum Update {
     Changes(Vec<Event>),
     /// The copy is complete. From now on, it is after each update a state that each partition has had.
     Synced,
-    /// Empty the copy, because changes were lost. The existing keys follow again, and then [`Self::Synced`].
+    /// Empty the copy, because changes were lost or would arrive in steps. The existing keys follow again, and then [`Self::Synced`].
     Reset,
 }
 
@@ -101,7 +101,7 @@ impl Client {
     /// The errors of [`watch_with`](Self::watch_with).
     pub async fn watch_initial(&self, options: WatchOptions) -> Result<InitialWatch, ClientError> {
         let pattern = options.pattern.clone();
-        let task = self.establish(options.with_collections(), Watcher::initial).await?;
+        let task = self.establish(options.with_collections(), true).await?;
         Ok(InitialWatch { client: self.clone(), pattern, task, listener: None, has_ended: false })
     }
 }

@@ -180,19 +180,21 @@ impl Client {
     /// # Errors
     /// The errors of [`watch`](Self::watch), and [`ClientError::HistoryLost`] if a resume token is too old.
     pub async fn watch_with(&self, options: WatchOptions) -> Result<Watch, ClientError> {
-        Ok(Watch { task: self.establish(options, Watcher::new).await?, listener: None, has_ended: false })
+        Ok(Watch { task: self.establish(options, false).await?, listener: None, has_ended: false })
     }
 
-    /// Starts a watcher, and waits until it is established. `new` creates it unless it resumes.
+    /// Starts a watcher, and waits until it is established. One that keeps a copy lists the keys unless it resumes.
     pub(super) async fn establish(
         &self,
         options: WatchOptions,
-        new: fn(Pattern) -> Watcher,
+        keeps_copy: bool,
     ) -> Result<Owned<Watcher>, ClientError> {
-        let watcher = match &options.resume {
+        let mut watcher = match &options.resume {
             Some(token) => Watcher::resume(options.pattern, token)?,
-            None => new(options.pattern),
+            None if keeps_copy => Watcher::initial(options.pattern),
+            None => Watcher::new(options.pattern),
         };
+        watcher.set_keeps_copy(keeps_copy);
         let watcher = if options.collections { watcher.with_types() } else { watcher };
         let deadline = self.task_deadline();
         let task = Owned::start(&self.shared, watcher, self.timeout, Some(deadline));

@@ -293,6 +293,12 @@ impl<S> Range<Since, S> {
         Some(Query::ChangesTyped { slots: self.partition, history, pattern, from })
     }
 
+    /// Like [`Self::query`] or [`Self::typed_query`], but a change that arrives in steps is a gap.
+    pub(super) fn whole_query(&self, pattern: Pattern, wait_ms: u32, typed: bool) -> Option<Query> {
+        let (history, from) = self.position?;
+        Some(Query::WatchWhole { slots: self.partition, history, pattern, from, wait_ms, typed })
+    }
+
     /// A listing of the same slots.
     pub(super) const fn listing(&self, after: After) -> Range<After> {
         Range {

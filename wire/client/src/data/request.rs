@@ -212,8 +212,9 @@ impl Request {
         match self {
             Self::Query(
                 Query::Watch { wait_ms, .. }
-                | Query::Wait { wait_ms, .. }
-                | Query::AwaitRelease { wait_ms, .. },
+                | Query::AwaitRelease { wait_ms, .. }
+                | Query::WatchWhole { wait_ms, .. }
+                | Query::Wait { wait_ms, .. },
             ) => Duration::from_millis(u64::from(*wait_ms)),
             Self::Track(request) => Duration::from_millis(request.wait_ms().into()),
             _ => Duration::ZERO,

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use haystack_wire::Instant;
 use haystack_wire::ids::{HistoryId, LogIndex};
 use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Event, EventKind, Pattern, Query, Response};
 use haystack_wire::message::directory::PartitionMap;
 
@@ -58,6 +59,7 @@ pub struct Watcher {
     /// Whether [`Update::Synced`] is still to come.
     is_syncing: bool,
     needs_types: bool,
+    keeps_copy: bool,
     retry_at: Option<Instant>,
     last_error: Option<Error>,
     error: Option<TaskError>,
@@ -77,7 +79,7 @@ impl Watcher {
     #[doc(hidden)]
     pub fn initial(pattern: Pattern) -> Self {
         let range = Range::new(slots_of(&pattern), None, Buffer::new(NOWHERE, Coverage::Pending));
-        Self { is_syncing: true, ..Self::with_cursor(pattern, Cursor::from_iter([range])) }
+        Self { is_syncing: true, keeps_copy: true, ..Self::with_cursor(pattern, Cursor::from_iter([range])) }
     }
 
     /// Continues a watch after the events that `token` covers.
@@ -120,6 +122,7 @@ impl Watcher {
             is_established: false,
             is_syncing: false,
             needs_types: false,
+            keeps_copy: false,
             retry_at: None,
             last_error: None,
             error: None,
@@ -132,6 +135,12 @@ impl Watcher {
     #[doc(hidden)]
     pub fn with_types(self) -> Self {
         Self { needs_types: true, ..self }
+    }
+
+    /// Sets whether the watch ends with [`TaskError::HistoryLost`] before a flush or a commit that arrives in steps.
+    #[doc(hidden)]
+    pub const fn set_keeps_copy(&mut self, keeps_copy: bool) {
+        self.keeps_copy = keeps_copy;
     }
 
     /// Sets how long a leader may hold a long poll.
@@ -208,14 +217,22 @@ impl Watcher {
 
     fn query(&mut self, tag: Tag) -> Option<Query> {
         let range = self.cursor.get_mut(tag)?;
+        let is_whole = self.keeps_copy && range.position.is_some() && !range.state.has_old_leader;
         let buffer = &range.state;
         match buffer.need(range.position.is_some()) {
             Need::Changes => {
                 let may_wait = buffer.is_answered
                     && buffer.coverage == Coverage::Complete
                     && buffer.goal == Goal::Endless;
-                Some(range.query(self.pattern.clone(), if may_wait { self.wait_ms } else { 0 }))
+                let wait_ms = if may_wait { self.wait_ms } else { 0 };
+                let pattern = self.pattern.clone();
+                if is_whole {
+                    range.whole_query(pattern, wait_ms, false)
+                } else {
+                    Some(range.query(pattern, wait_ms))
+                }
             }
+            Need::Types if is_whole => range.whole_query(self.pattern.clone(), 0, true),
             Need::Types => range.typed_query(self.pattern.clone()),
             Need::Present => Some(pages::position_query(range)),
             Need::Page(after) => Some(self.pages.query(range, &self.pattern, after)),
@@ -261,6 +278,13 @@ impl Watcher {
             return Err(TaskError::TooManyWatchers);
         }
         let Some(range) = self.cursor.get_mut(tag) else { return Ok(()) };
+        // A native client does not know the feature level, and an older daemon takes `WatchWhole` for an invalid write.
+        // Only one request falls back, since the leader may be upgraded.
+        let is_refused = matches!(outcome, Err(Error::Refused(Refusal::Malformed | Refusal::Forbidden)));
+        range.state.has_old_leader = self.keeps_copy && is_refused && !range.state.has_old_leader;
+        if range.state.has_old_leader {
+            return Ok(());
+        }
         let start = range.position;
         let is_empty_put = |event: &Event| matches!(&event.kind, EventKind::Put(value) if value.is_empty());
         let may_ask_types = self.needs_types && !range.state.lacks_types && start.is_some();

@@ -235,6 +235,27 @@ fn a_watcher_applies_backpressure_and_fails_on_lost_history_or_an_invalid_token(
 }
 
 #[test]
+fn a_watcher_with_a_copy_falls_back_for_one_request_if_its_leader_is_older() {
+    use haystack_wire::message::client::Refusal::{Forbidden, Malformed};
+
+    let map = map(1);
+    let mut watcher = Watcher::new(Pattern::Prefix("k".into()));
+    watcher.set_keeps_copy(true);
+    answer(&mut watcher, &map, &[], 5);
+    for refusal in [Malformed, Forbidden] {
+        let (tag, request) = watcher.poll_request(&map, START).unwrap();
+        assert_matches!(request, Request::Query(Query::WatchWhole { from: LogIndex(5), .. }));
+        watcher.handle_outcome(tag, Err(Error::Refused(refusal)), START);
+        assert_eq!(answer(&mut watcher, &map, &[], 5), 1);
+    }
+    for _ in 0..2 {
+        let (tag, _) = watcher.poll_request(&map, START).unwrap();
+        watcher.handle_outcome(tag, Err(Error::Refused(Forbidden)), START);
+    }
+    assert_eq!(watcher.error(), Some(&Error::Refused(Forbidden).into()));
+}
+
+#[test]
 fn a_watcher_has_no_contact_until_the_partition_that_failed_answers() {
     let map = map(2);
     let mut watcher = Watcher::new(Pattern::Prefix(Bytes::new()));

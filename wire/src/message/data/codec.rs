@@ -50,7 +50,7 @@ impl Kind {
     pub const fn of(bytes: &[u8]) -> Self {
         match bytes {
             [16..32 | 64, ..] => Self::Call,
-            [32..64 | 65..=67, ..] => Self::Query,
+            [32..64 | 65..=68, ..] => Self::Query,
             _ => Self::Command,
         }
     }
@@ -155,9 +155,9 @@ impl Call {
 }
 
 impl Query {
-    /// Whether these are the bytes of a [`Query::Watch`], the only query that can cause a log entry.
+    /// Whether these are the bytes of a [`Query::Watch`] or a [`Query::WatchWhole`], the only queries that can cause a log entry.
     pub fn is_watch(encoded: &Bytes) -> bool {
-        encoded.first() == Some(&34)
+        matches!(encoded.first(), Some(34 | 68))
     }
 }
 
@@ -229,6 +229,7 @@ tagged!(Query {
     65 => ListFlushable { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount },
     66 => Owner(id: Plain),
     67 => AwaitRelease { key: KEY, wait_ms: Amount },
+    68 => WatchWhole { slots: Plain, history: Plain, pattern: Plain, from: Plain, wait_ms: Amount, typed: Flag },
 });
 
 tagged!(Response {

@@ -5,7 +5,7 @@ use haystack_wire::Instant;
 use haystack_wire::message::data::Pattern;
 use haystack_wire::time::earliest;
 
-use super::{REPLY_BYTES, as_native, failure_of, for_redis};
+use super::{REPLY_BYTES, as_native, failure_of, for_redis, next_request};
 use crate::execution::backend::{Backend, ConnectionId, Failure, Outcome, Owner};
 
 /// The most requests in flight. Each may return a megabyte.
@@ -93,8 +93,10 @@ impl CatchUp {
             return Some(self.finish());
         }
         while self.in_flight < REQUESTS_MAX {
-            let Some(map) = backend.client.map() else { return Some(Ending::Failed(Failure::no_map())) };
-            let Some((tag, request)) = self.watcher.poll_request(map, backend.now) else { break };
+            if backend.client.map().is_none() {
+                return Some(Ending::Failed(Failure::no_map()));
+            }
+            let Some((tag, request)) = next_request(&mut self.watcher, backend) else { break };
             self.in_flight += 1;
             backend.submit(Owner::CatchUp(self.owner.0, self.owner.1, tag), request, self.deadline);
         }

@@ -12,7 +12,7 @@ use haystack_commands::protocol::Limit;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{EventKind, Pattern};
 
-use super::{REPLY_BYTES, as_native, failure_of, for_redis};
+use super::{REPLY_BYTES, as_native, failure_of, for_redis, next_request};
 use crate::execution::backend::{Backend, ConnectionId, Failure, Outcome, Owner};
 use crate::execution::reservations::Reservations;
 
@@ -258,7 +258,7 @@ impl PrefixWatches {
     fn send_polls(&mut self, backend: &mut Backend, id: u64) {
         let Some(Watch { watcher, .. }) = self.get_mut(id) else { return };
         let now = backend.now;
-        while let Some((tag, request)) = backend.client.map().and_then(|map| watcher.poll_request(map, now)) {
+        while let Some((tag, request)) = next_request(watcher, backend) {
             let deadline = now + request.wait() + backend.timeout;
             backend.submit(Owner::SharedWatch(id, tag), request, deadline);
         }

@@ -162,6 +162,17 @@ fn queries() -> Vec<(Query, &'static str)> {
             "21 0000 1fff 01 'p' 01 02 'pa' 43e8 00",
         ),
         (
+            Query::WatchWhole {
+                slots: SLOTS,
+                history,
+                pattern: pattern.clone(),
+                from: LogIndex(9),
+                wait_ms: 1000,
+                typed: false,
+            },
+            "44 0000 1fff 01 02 01 'p' 09 43e8 00",
+        ),
+        (
             Query::ChangesTyped { slots: SLOTS, history, pattern: pattern.clone(), from: LogIndex(9) },
             "32 0000 1fff 01 02 01 'p' 09",
         ),
@@ -276,7 +287,7 @@ fn calls_and_queries_match_golden_bytes_and_do_not_decode_as_commands() {
         let bytes = encode_whole(&query);
         assert_eq!(
             (Kind::of(&bytes), Query::is_watch(&bytes)),
-            (Kind::Query, matches!(query, Query::Watch { .. }))
+            (Kind::Query, matches!(query, Query::Watch { .. } | Query::WatchWhole { .. }))
         );
     }
 }

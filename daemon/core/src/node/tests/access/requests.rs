@@ -83,6 +83,9 @@ fn samples(key: &Bytes, partition: &Partition, session: SessionId) -> Samples {
     };
     let watch = |pattern| command(&Query::Watch { slots, history, pattern, from: None, wait_ms: 0 });
     let changes = |pattern| command(&Query::ChangesTyped { slots, history, pattern, from: LogIndex(1) });
+    let whole = |pattern| {
+        command(&Query::WatchWhole { slots, history, pattern, from: LogIndex(1), wait_ms: 0, typed: false })
+    };
     let post = Step::Fragment { target: Target::Post(Feed::Messages), len: 1, bytes: "m".into() };
     let token = Token { node: NodeId([1; 16]), secret: 1 };
     let keyed = vec![
@@ -121,6 +124,8 @@ fn samples(key: &Bytes, partition: &Partition, session: SessionId) -> Samples {
         command(&Query::ListFlushable { slots, prefix: key(), after: None, limit: 1000 }),
         watch(Pattern::Key(key())),
         watch(Pattern::Prefix(key())),
+        whole(Pattern::Key(key())),
+        whole(Pattern::Prefix(key())),
         changes(Pattern::Key(key())),
         changes(Pattern::Prefix(key())),
         command(&KeyRequest::Fetch { is_peek: true, keys: wanted(), selections: Vec::new() }),

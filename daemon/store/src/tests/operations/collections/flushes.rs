@@ -329,3 +329,30 @@ fn a_large_collection_ends_a_snapshot_if_it_is_flushed_but_not_if_it_is_deleted(
         assert_eq!(log.store.frozen().is_none(), is_flushed);
     }
 }
+
+#[test]
+fn a_large_flush_tears_only_earlier_watches_and_a_restored_replica_finds_its_trace() {
+    let restored = |log: &mut Log| {
+        let id = log.store.freeze(LogIndex(log.next));
+        let store = restore(&log.store, id, &pull(&log.store, id, &mut Rng::from_u64(1))).unwrap();
+        log.store.thaw();
+        store
+    };
+    let mut log = Log::with_keys(1500);
+    let pattern = Pattern::Prefix(bytes("k"));
+    let before = log.subscribe(1, pattern.clone());
+    log.run(1, &bytes("other"), set("v", Expiry::Never));
+    assert!(!restored(&mut log).watches().may_be_torn(&pattern, before));
+
+    assert!(log.flush(1, 0, ""));
+    let after = LogIndex(log.next);
+    assert!(log.store.keys().is_flushing());
+    for _ in 0..2 {
+        for store in [&restored(&mut log), &log.store] {
+            assert!(store.watches().may_be_torn(&pattern, before));
+            assert!(!store.watches().may_be_torn(&pattern, LogIndex(log.next)));
+        }
+        assert!(!log.store.watches().may_be_torn(&pattern, after));
+        log.free_all(1);
+    }
+}

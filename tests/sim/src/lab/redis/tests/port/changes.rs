@@ -220,21 +220,40 @@ fn a_client_that_falls_behind_the_shared_watch_misses_nothing() {
 }
 
 #[test]
-fn a_large_flush_reports_every_key_and_a_later_listing_omits_them_at_once() {
+fn a_large_flush_resets_once_and_only_the_copies_that_it_would_reach_in_steps() {
     let store = Settings::single(1).start();
     let redis = &mut store.raw(0);
+    ask(redis, "SET a 1");
     load(redis, "MSET", "k# 1", 1500);
+    let mut small = Watcher::synced(redis, "a");
     let mut watcher = Watcher::synced(redis, "k");
+    let waiting = &mut block(&store, &watcher.line("BLOCK 0"));
+    store.pass(500 * MILLIS);
     ask(redis, "FLUSHDB;SET kept 1");
-    let mut listed = Watcher::new("k").call(redis, "COUNT 2000");
-    listed.retain(|event| !event.starts_with("delete"));
-    assert_eq!(listed, ["put kept 1", "synced"]);
-    let mut events = Vec::new();
-    while events.len() <= 1500 {
-        events.extend(watcher.call(redis, "BLOCK 0"));
-    }
-    let expected = (0..1500).map(|key| format!("delete k{key}")).chain(["put kept 1".to_owned()]);
-    assert!(sorted(events) == sorted(expected.collect()));
+    assert_eq!(watcher.clone().call(redis, ""), ["reset"]);
+    assert_eq!(watcher.read(waiting), ["reset"]);
+    let mut events = watcher.call(redis, "COUNT 2000");
+    store.pass(SECONDS);
+    events.extend(watcher.call(redis, "COUNT 2000"));
+    events.retain(|event| !event.starts_with("delete"));
+    assert_eq!(events, ["put kept 1", "synced"]);
+    assert_eq!(small.call(redis, ""), ["delete a"]);
+}
+
+#[test]
+fn a_large_commit_resets_only_the_copies_that_it_would_reach_in_steps() {
+    let store = Settings::single(1).start();
+    let redis = &mut store.raw(0);
+    let mut small = Watcher::synced(redis, "a");
+    let mut watcher = Watcher::synced(redis, "k");
+    let waiting = &mut block(&store, &watcher.line("BLOCK 0"));
+    store.pass(500 * MILLIS);
+    let value = "v".repeat(1600 << 10);
+    check(redis, &format!("MSET k0 {value} a 1 k1 {value};SET k0 2;SET k1 2"), "+OK");
+    assert!(watcher.clone().call(redis, "") == ["reset"]);
+    assert!(watcher.read(waiting) == ["reset"]);
+    assert_eq!(watcher.call(redis, ""), ["put k0 2", "put k1 2", "synced"]);
+    assert_eq!(small.call(redis, ""), ["put a 1"]);
 }
 
 #[test]
