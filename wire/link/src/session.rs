@@ -111,7 +111,7 @@ pub(super) struct Link {
 /// Deficit round robin state across message classes.
 #[derive(Debug)]
 pub(super) struct Turn {
-    pub(super) class: usize,
+    pub(super) class: u8,
     /// Whether the current class has yet to receive its quantum in this round.
     pub(super) fresh: bool,
     pub(super) deficit: [i32; Class::COUNT],

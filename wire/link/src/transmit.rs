@@ -289,7 +289,7 @@ impl Link {
             }
         }
         while ready != 0 {
-            let class = self.turn.class;
+            let class = usize::from(self.turn.class);
             if self.turn.fresh {
                 self.turn.deficit[class] += QUANTUM_BYTES[class];
                 self.turn.fresh = false;
@@ -315,7 +315,7 @@ impl Link {
                     }
                 }
             }
-            self.turn.class = class % (Class::COUNT - 1) + 1;
+            self.turn.class = (class % (Class::COUNT - 1) + 1) as u8;
             self.turn.fresh = true;
         }
         last
