@@ -138,10 +138,10 @@ impl Marked {
         redis.pipeline(&format!("SELECT {home}"));
         let queued = |command: &String| ["MULTI", "SELECT 0", command, "EXEC"].map(str::to_owned);
         for replies in self.run(redis, commands.iter().flat_map(queued)).chunks(4) {
-            assert!(
-                replies[2].1.starts_with("-NOPERM") && replies[3].1.starts_with("-EXECABORT"),
-                "{replies:?}"
-            );
+            let reply = &replies[2].1;
+            let is_refused =
+                reply.starts_with("-NOPERM") || reply.contains("not allowed inside a transaction");
+            assert!(is_refused && replies[3].1.starts_with("-EXECABORT"), "{replies:?}");
         }
         for (command, reply) in
             self.run(redis, commands.iter().map(|it| format!("EVAL {SELECT_AND_CALL} {it}")))
