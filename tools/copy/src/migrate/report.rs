@@ -1,6 +1,6 @@
 //! The counts and problems of an import or export.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -233,6 +233,10 @@ pub(super) struct Report {
     pub(super) stop: Option<Failure>,
     /// Keys that only the destination has, and that were kept.
     extra: Affected,
+    /// The databases in which the source of a plain import reports keys.
+    pub(super) used: BTreeSet<u32>,
+    /// The databases of the extra keys.
+    extra_databases: BTreeSet<u32>,
     /// A hash of each stored key that one side has evicted during the transfer.
     evicted: HashSet<u64>,
     problems: BTreeMap<Cause, Affected>,
@@ -272,6 +276,7 @@ impl Report {
         self.verified = 0;
         self.restarts += 1;
         self.evicted.clear();
+        self.extra_databases.clear();
         (self.extra, self.problems, self.reported) = Default::default();
     }
 
@@ -296,6 +301,7 @@ impl Report {
 
     /// Notes a key that only the destination has, in its database with this number.
     pub(super) fn add_extra(&mut self, database: u32, name: &[u8]) {
+        self.extra_databases.insert(database);
         self.extra.add(1, Example { database, name: Some(name.to_vec().into()), detail: None });
     }
 
@@ -358,7 +364,16 @@ impl Report {
             );
         }
         if self.extra.keys > 0 {
-            let reason = match (self.is_mirror, self.may_delete()) {
+            let reason: &str = match (self.is_mirror, self.may_delete()) {
+                (false, _)
+                    if let Some(used) = self.used.first()
+                        && !self.extra_databases.is_subset(&self.used) =>
+                {
+                    &format!(
+                        ". --mirror would also empty the databases that the source does not use: to spare those, end \
+                         the URL with a database's number, such as /{used}"
+                    )
+                }
                 (false, _) => &format!(". If they are left from an earlier {verb}, --mirror deletes them"),
                 (true, false) => ", because the source changed or could not be read completely",
                 (true, true) => ", because the source has no such database",
@@ -382,8 +397,9 @@ impl Report {
                 stop.message
             ),
             Some(stop) => format!(
-                "{text}\nthe {verb} is NOT complete: {}\nRun the same command again to continue{}",
+                "{text}\nthe {verb} is NOT complete: {}\n{} the same command again to continue{}",
                 stop.message,
+                if stop.exit == Exit::Refused { "Fix the cause, and then run" } else { "Run" },
                 if self.follows && !self.is_mirror {
                     ". Add --mirror, which also deletes the copies of keys that the source deletes meanwhile. If the cluster \
                      has keys of its own, add --overwrite instead, and delete those copies yourself"

@@ -216,7 +216,11 @@ fn mirror_deletes_what_the_source_no_longer_has_but_only_in_the_imported_databas
     assert_eq!(keys(), ["list3\n", "queue\n", "two\n"]);
     assert_eq!(deleted("/0 --db 2"), 1);
     assert_eq!(keys(), ["list3\n", "queue\n", "list3\n"]);
-    assert_eq!([deleted(""), deleted("")], [2, 0]);
+    fails(&cluster, &format!("import redis://{} --mirror", redis.address), 2, "databases 1, 2");
+    let (_, said) = run(&cluster, &format!("import redis://{}", redis.address), "", 0);
+    assert!(said.contains("such as /0"), "{said}");
+    assert_eq!(keys(), ["list3\n", "queue\n", "list3\n"]);
+    assert_eq!([deleted(" --yes"), deleted("")], [2, 0]);
     assert_eq!(keys(), ["list3\n", "", ""]);
     assert_eq!(ok(&cluster, "get list3"), "text");
     assert_eq!(call::<i64>(&mut ours, &format!("EVALSHA {script} 0")), 7);

@@ -1,5 +1,6 @@
 //! The passes of an import.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -32,7 +33,7 @@ pub(super) struct Stored {
 }
 
 impl Transfer<'_> {
-    /// Returns a warning if `--mirror` would delete everything.
+    /// Returns a warning if `--mirror` would empty a database, which may be another application's.
     pub(in super::super) fn prepare_import(
         &mut self,
         topology: &Topology,
@@ -46,16 +47,61 @@ impl Transfer<'_> {
         }
         let shards = remote.shards(true)?;
         self.report.total = shards.iter().map(|shard| shard.keys).sum();
-        for (shard, _) in self.paired(&shards) {
-            if shard.exists && self.has_keys(shard)? {
-                return Ok(None);
+        let mut databases = BTreeMap::<Database, Vec<&Shard<'_>>>::new();
+        for (shard, database) in self.paired(&shards).into_iter().filter(|(shard, _)| shard.exists) {
+            databases.entry(database).or_default().push(shard);
+        }
+        if !self.any_has_keys(databases.values().flatten().copied())? {
+            return Ok(Some(format!(
+                "{} has no keys in the selected databases, so --mirror would delete ALL of the cluster's selected keys. \
+                 Check the URL's host, port and database",
+                remote.name
+            )));
+        }
+        let mut emptied = Vec::new();
+        for (database, shards) in databases {
+            if self.would_empty(database, &shards)? {
+                emptied.push(database.number().to_string());
             }
         }
-        Ok(Some(format!(
-            "{} has no keys in the selected databases, so --mirror would delete ALL of the cluster's selected keys. \
-             Check the URL's host, port and database",
-            remote.name
-        )))
+        Ok((!emptied.is_empty()).then(|| {
+            format!(
+                "{} has no keys for the cluster's {} {}, so --mirror would delete ALL selected keys there. Check the \
+                 URL, or end it with /DB to import one database",
+                remote.name,
+                if emptied.len() == 1 { "database" } else { "databases" },
+                emptied.join(", ")
+            )
+        }))
+    }
+
+    fn any_has_keys<'s, 'r: 's>(&self, shards: impl Iterator<Item = &'s Shard<'r>>) -> Result<bool, Failure> {
+        for shard in shards {
+            if self.has_keys(shard)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether a mirror would delete keys of a database for which none of the source's `shards` has a selected key.
+    fn would_empty(&mut self, database: Database, shards: &[&Shard<'_>]) -> Result<bool, Failure> {
+        // The source's counts save a listing of the databases that it uses.
+        if self.prefix.is_empty() && shards.iter().any(|shard| shard.keys > 0) {
+            return Ok(false);
+        }
+        let mut has_data = false;
+        for shard in shards {
+            self.list_cluster(shard, database, |this, entries| {
+                if !has_data {
+                    let mut names = Vec::from_iter(entries.iter().map(|entry| name_of(&entry.key)));
+                    this.extract_locks(database, &mut names)?;
+                    has_data = !names.is_empty();
+                }
+                Ok(())
+            })?;
+        }
+        Ok(has_data && !self.any_has_keys(shards.iter().copied())?)
     }
 
     pub(in super::super) fn import(&mut self, topology: &mut Topology) -> Result<(), Failure> {
@@ -67,6 +113,10 @@ impl Transfer<'_> {
             return Err(lost_keys(self.report.total, total));
         }
         self.report.total = total;
+        if self.database.is_none() {
+            self.report.used =
+                shards.iter().filter(|shard| shard.keys > 0).map(|shard| shard.number).collect();
+        }
         let message = match total {
             0 => format!("importing from {}, which reports no keys", remote.name),
             keys => format!("importing about {} from {}", count(keys, "key"), remote.name),

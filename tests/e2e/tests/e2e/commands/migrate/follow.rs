@@ -128,7 +128,7 @@ fn a_mirror_writes_only_the_differences() {
     redis.run("SET renewed v EX 9000; SET old v; SELECT 2; SET two v");
     import(&cluster, &redis.address, 0);
     redis.run("FLUSHDB; SELECT 0; DEL old; HSET hash3 f1 new; EXPIRE renewed 9002");
-    let report = Follower::start(&cluster, &format!("{} --mirror", redis.address)).finish(0);
+    let report = Follower::start(&cluster, &format!("{} --mirror --yes", redis.address)).finish(0);
     assert_eq!([&report["copied"], &report["deleted"]], [2, 2]);
     redis.assert_copied_to(&mut ours);
 }

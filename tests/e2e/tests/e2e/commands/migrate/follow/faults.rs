@@ -17,7 +17,7 @@ fn a_gap_in_the_feed_starts_a_new_pass() {
         for is_late in [false, true] {
             redis.run("FLUSHALL; SET text v; SELECT 1; SET one v; SELECT 0");
             redis.fill(3);
-            let follower = Follower::start(&cluster, &format!("{} --mirror", redis.address));
+            let follower = Follower::start(&cluster, &format!("{} --mirror --yes", redis.address));
             follower.unnoticed(|| {
                 redis.run(fault);
                 if is_late {

@@ -186,7 +186,7 @@ impl Run {
         println!("{status}");
         assert_matches!(status.code(), Some(0..=5), "the import has crashed");
         if !status.success() {
-            import(&self.cluster, &format!("{} --mirror", self.source.address(0)), 0);
+            import(&self.cluster, &format!("{} --mirror --yes", self.source.address(0)), 0);
         }
         // A replica of Redis 7.0 does not count the entries that a group has read.
         original.assert_equal(
