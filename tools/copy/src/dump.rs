@@ -81,13 +81,22 @@ pub fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
             && unacked_queue(&entry.key).is_some_and(|queue| is_listed(prefix, queue))
     };
     let unacked = list(&unacked_prefix(prefix)).filter(|entry| entry.as_ref().map_or(true, lacks));
-    let mut entries = list(prefix).chain(unacked).peekable();
+    // A confined key may not list them. Even a queue that the dump lacks may have some, since an empty queue has no key.
+    let unacked = unacked.map(|entry| {
+        entry.map_err(|error| {
+            context
+                .client_failure(&error, false)
+                .prefixed("it has all keys, but cannot read the popped elements that may await redelivery")
+        })
+    });
+    let keys = list(prefix).map(|entry| entry.map_err(|error| context.client_failure(&error, false)));
+    let mut entries = keys.chain(unacked).peekable();
     let mut connection = context.open()?;
     let mut page = Page::default();
     let mut bytes = 0;
     while let Some(entry) = entries.next() {
         let Entry { key, value, version, ttl, collection: kind, .. } =
-            entry.map_err(|error| stopped(context.client_failure(&error, false), tally))?;
+            entry.map_err(|failure| stopped(failure, tally))?;
         bytes += size_of::<Record>() + key.len() + value.len();
         let item = Item { value, version, ttl_ms: output::millis(ttl), date: None };
         // A page must be sorted.
