@@ -230,7 +230,7 @@ pub fn say_contact(has_contact: bool) {
         "contact with the cluster is back"
     } else {
         "lost contact with the cluster, or with a partition's leader; still trying. See `haystackctl status`. \
-         If the cluster key was rotated, put a new key with the same rights into the key file"
+         If the cluster key was rotated, or the user's key revoked, put a new key with the same rights into the key file"
     });
 }
 

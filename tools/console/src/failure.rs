@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use haystack_client::{Error, Refusal, Ticket, Usage, Wait};
+use haystack_client::{Denial, Error, Refusal, Ticket, Usage, Wait};
 use haystack_status::{NotBootstrapped, View, why_full, why_not_ready};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -110,6 +110,11 @@ impl Failure {
                 Some(view) => why_not_ready(&view).unwrap_or_else(no_leader),
                 None => format!("the partition was not ready in time {}; {SEE_STATUS}", asked()),
             },
+            Error::Refused(Refusal::Denied(denial)) if let Denial::Database(database) = **denial => format!(
+                "refused: the user has no access to database {}. Select one of its databases with --db, or allow this \
+                 one with `haystackctl user rights`",
+                database.number()
+            ),
             Error::Refused(Refusal::Full) => {
                 status().map_or_else(|| error.to_string(), |view| format!("refused: {}", why_full(&view)))
             }
@@ -163,7 +168,7 @@ pub fn session_of(ticket: &Ticket) -> String {
 /// The message when no daemon answered: the addresses tried, and the likely causes.
 fn nobody(how: &RequestDetails) -> String {
     let key = if how.has_key {
-        "that --key-file holds a key of this cluster"
+        "that --key-file holds a key of this cluster. A user's key may have been revoked"
     } else {
         "that --key-file is set if the cluster has a key. Without one, a cluster with a Redis password serves only root and \
          the daemon's account"

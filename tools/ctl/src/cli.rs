@@ -374,7 +374,8 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, F
             ErrorKind::UnknownArgument
                 if ["user add", "user passwd"]
                     .iter()
-                    .any(|it| error.message.contains(&format!("haystackctl {it} "))) =>
+                    .any(|it| error.message.contains(&format!("haystackctl {it} ")))
+                    && !error.info.iter().flatten().any(|word| word == "--database") =>
             {
                 Err(Failure::usage(
                     "unexpected argument. A password cannot be an argument, because other users can see those: use \
@@ -422,7 +423,13 @@ fn near_miss(error: &Error) -> String {
     let flags = Vec::from_iter(flags.iter().map(String::as_str).chain(["--help"]));
     let known = if word.starts_with('-') { flags.clone() } else { subcommands(&app, said) };
     let meant = match (word.as_str(), did_you_mean(word, known.iter().copied())) {
+        (flag, _) if flags.contains(&flag) && command_in(&app, said).is_none() => {
+            ". Put it after the name of a command that has it".to_owned()
+        }
         (flag, _) if flags.contains(&flag) => ". It is an option of another command".to_owned(),
+        ("--database", _) => ". Did you mean `--db`?".to_owned(),
+        ("elect", _) if known == *COMMANDS => ". Did you mean `lock --label`?".to_owned(),
+        ("revoke", _) if known.contains(&"rotate") => ". Did you mean `user revoke NAME --key`?".to_owned(),
         ("del", _) if known == *COMMANDS => ". Did you mean `delete`?".to_owned(),
         ("decr", _) if known == *COMMANDS => ". Did you mean `incr KEY -1`?".to_owned(),
         ("keys", _) if known == *COMMANDS => ". Did you mean `list`?".to_owned(),

@@ -26,6 +26,9 @@ pub(crate) enum KeyCommand {
 
 /// Arguments of `key client`.
 #[derive(Debug, StructOpt)]
+#[structopt(
+    usage = "haystackctl key client (--user NAME [--from FILE] | --from FILE --rights RIGHTS) [OPTIONS]"
+)]
 pub(crate) struct KeyClient {
     /// File containing the cluster key [default with --user: /etc/haystack/cluster.key]
     #[structopt(long, value_name = "FILE", parse(from_os_str), required_unless = "user")]

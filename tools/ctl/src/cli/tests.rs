@@ -152,6 +152,9 @@ fn a_mistyped_command_or_flag_gets_a_suggestion() {
         ("haystackctl restore f --sufix x", "`--suffix`"),
         ("haystackctl put a b --tll 5s", "`--ttl`"),
         ("haystackctl user paswd", "`passwd`"),
+        ("haystackctl user add shop --database 5", "`--db`"),
+        ("haystackctl key revoke shop", "`user revoke NAME --key`"),
+        ("haystackctl elect", "`lock --label`"),
         ("haystackctl del k", "`delete`"),
         ("haystackctl decr k", "`incr KEY -1`"),
         ("haystackctl keys *", "`list`"),
@@ -165,6 +168,7 @@ fn a_mistyped_command_or_flag_gets_a_suggestion() {
     for line in ["haystackctl go", "haystackctl get --prefix p/", "haystackctl get k --ttl=1s"] {
         assert!(!refusal(line).message.contains("Did you mean"), "{line}");
     }
+    assert!(refusal("haystackctl --db 5 get a").message.contains("Put it after the name of a command"));
     assert!(refusal("haystackctl set k v").message.contains("`put KEY VALUE`"));
 }
 

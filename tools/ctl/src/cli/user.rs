@@ -46,7 +46,8 @@ pub(crate) struct Add {
     /// Any of read, write and admin, with commas. admin adds SCRIPT FLUSH and, with write, FLUSHDB
     #[structopt(long, value_name = "RIGHTS", default_value = "read,write", parse(try_from_str = Rights::from_words))]
     pub(crate) rights: Rights,
-    /// Allow only these databases, such as 5 or 1,2
+    /// Allow only these databases, such as 5 or 1,2. As in Redis, all databases share the channels, which only --prefix
+    /// separates
     #[structopt(long, value_name = "LIST", default_value = "all")]
     pub(crate) db: Databases,
     /// Allow only the keys that begin with this text; may be repeated [default: all keys]
@@ -85,6 +86,9 @@ pub(crate) struct Revoke {
 
 /// Arguments of `user rights`.
 #[derive(Debug, StructOpt)]
+#[structopt(
+    usage = "haystackctl user rights NAME (--rights RIGHTS | --db LIST | --prefix TEXT | --all-keys)... [OPTIONS]"
+)]
 pub(crate) struct Grant {
     #[structopt(flatten)]
     pub(crate) user: Named,

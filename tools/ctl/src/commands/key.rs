@@ -83,7 +83,10 @@ pub(super) fn random() -> Result<[u8; 32], Failure> {
 
 fn client_key(asked: &KeyClient, context: &Context) -> Result<String, Failure> {
     let from = asked.from.as_deref().unwrap_or(Path::new("/etc/haystack/cluster.key"));
-    let keys = read_keys(from)?;
+    let keys = read_keys(from).map_err(|failure| match asked.from {
+        Some(_) => failure,
+        None => Failure::usage(format!("{}. Name the cluster key's file with --from", failure.message)),
+    })?;
     let file = from.display();
     let text = match &asked.user {
         Some(name) if let Some(primary) = keys.cluster_keys().next() => {

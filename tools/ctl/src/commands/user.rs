@@ -211,8 +211,9 @@ fn with_password(mut user: User, hash: &str, revokes_old: bool) -> Edited {
 fn without_password(mut user: User, is_newer: bool) -> Edited {
     let name = user.name.clone();
     if user.hashes.len() < 2 {
+        let key = if user.key.is_some() { "Add --key to revoke its key. " } else { "" };
         return Err(format!(
-            "{name} has only one password. `haystackctl user passwd {name}` adds a new one, and `haystackctl user remove \
+            "{name} has only one password. {key}`haystackctl user passwd {name}` adds a new one, and `haystackctl user remove \
              {name}` removes the user"
         ));
     }
