@@ -6,6 +6,7 @@
 //   transact CALLERS MILLISECONDS
 const { performance } = require("node:perf_hooks");
 const { createInterface } = require("node:readline");
+const { clearTimeout, setImmediate, setTimeout } = require("node:timers");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 const Redis = require("ioredis");
