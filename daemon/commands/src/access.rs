@@ -21,16 +21,16 @@ pub fn check_key(user: &str, grant: &Grant, context: Context, name: &[u8]) -> Re
             Limit::NameSize.error(format!("ERR the key has {} bytes; the maximum is {limit}", name.len()))
         );
     }
-    grant.check_name(context.database, name).map_err(|denial| refusal(user, name, &denial))
+    grant.check_name(context.database, name).map_err(|denial| refusal(user, grant, name, &denial))
 }
 
 #[cold]
-fn refusal(user: &str, name: &[u8], denial: &Denial) -> Reply {
+fn refusal(user: &str, grant: &Grant, name: &[u8], denial: &Denial) -> Reply {
     match (reserved_prefix(name), denial) {
         (Some(reserved), _) => {
             Limit::ReservedKey.error(format!("NOPERM keys that begin with {reserved} are reserved"))
         }
-        (None, Denial::Database(database)) => no_database(*database),
+        (None, Denial::Database(database)) => no_database(*database, grant.databases),
         (None, _) => Reply::error(format!(
             "NOPERM User {user} has no permissions to access the '{}' key",
             echoed(name)

@@ -47,7 +47,11 @@ impl Context {
 
     /// Checks that the caller may use a database.
     pub fn check_database(self, database: Database) -> Result<Database, Reply> {
-        if self.databases.contains(database) { Ok(database) } else { Err(no_database(database)) }
+        if self.databases.contains(database) {
+            Ok(database)
+        } else {
+            Err(no_database(database, self.databases))
+        }
     }
 
     /// Parses the argument of `SELECT`. Anyone may select database 0, since connections start there and pools return them
@@ -116,9 +120,11 @@ pub fn pattern_too_long() -> Reply {
 
 /// The refusal of a database that the user's grant lacks.
 #[cold]
-pub(crate) fn no_database(database: Database) -> Reply {
+pub(crate) fn no_database(database: Database, granted: Databases) -> Reply {
+    let numbers = Vec::from_iter(granted.iter().map(|it| it.number().to_string()));
     Reply::error(format!(
-        "NOPERM this user has no permissions to access database {}; select one that `haystackctl user list` shows for it",
-        database.number()
+        "NOPERM this user has no permissions to access database {}; select one of its databases: {}",
+        database.number(),
+        numbers.join(", ")
     ))
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use haystack_client_core::data::{Bookmark, TypedEvent, Update};
 use haystack_commands::context::{Context, integer};
 use haystack_commands::limits::PATTERN_BYTES_MAX;
-use haystack_commands::protocol::{Limit, Reply, SYNTAX, lowercase};
+use haystack_commands::protocol::{Limit, Reply, lowercase};
 use haystack_wire::Instant;
 use haystack_wire::message::data::{EventKind, Pattern};
 
@@ -17,6 +17,10 @@ const START: &str = "0";
 const DEFAULT_COUNT: usize = 1000;
 /// A longer timeout is no different from none, and might overflow the clock.
 const BLOCK_MS_MAX: i64 = 1 << 40;
+
+fn syntax_error() -> Reply {
+    Reply::error("ERR syntax error: expected HAYSTACK.CHANGES prefix cursor [BLOCK ms] [COUNT n]")
+}
 
 /// How long a call may wait for a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,12 +58,12 @@ impl Arguments {
             count: DEFAULT_COUNT,
         };
         arguments.check_rights(user)?;
-        let (options, []) = words[3..].as_chunks() else { return Err(SYNTAX) };
+        let (options, []) = words[3..].as_chunks() else { return Err(syntax_error()) };
         for [name, number] in options {
             match &*lowercase(name) {
                 b"block" => arguments.block = parse_block(now, number)?,
                 b"count" => arguments.count = parse_count(number)?,
-                _ => return Err(SYNTAX),
+                _ => return Err(syntax_error()),
             }
         }
         if words[2] != START {

@@ -435,7 +435,7 @@ fn bad_arguments_are_refused_with_the_remedy() {
         (&format!("k {}", &cursor[..cursor.len() - 2]), "-ERR invalid cursor: pass it exactly"),
         (&format!("j {cursor}"), "-ERR invalid cursor: it belongs to another prefix"),
         (&format!("{} 0", "k".repeat(513)), "-ERR the prefix is longer than 512 bytes"),
-        ("k 0 BLOCK", "-ERR syntax error"),
+        ("k 0 BLOCK", "-ERR syntax error: expected HAYSTACK.CHANGES prefix cursor [BLOCK ms]"),
         ("k 0 MATCH *", "-ERR syntax error"),
         ("k 0 BLOCK -1", "-ERR timeout is negative"),
         ("k 0 BLOCK soon", "-ERR value is not an integer"),
