@@ -134,7 +134,15 @@ impl Role {
 
 /// The random number from which a user's key is derived. It is no secret. The key works while the user's record has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub struct UserKey(pub [u8; 8]);
+
+impl UserKey {
+    /// The key with these random bytes.
+    pub const fn new(bytes: [u8; 8]) -> Self {
+        Self(bytes)
+    }
+}
 
 /// Identifies a key without revealing it: four bytes derived from the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -89,7 +89,7 @@ impl Format<UserKey> for Access {
         out.put_slice(&value.0);
     }
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<UserKey, DecodeError> {
-        reader.array(field).map(UserKey)
+        reader.array(field).map(UserKey::new)
     }
 }
 

@@ -180,7 +180,7 @@ fn a_users_large_commit_counts_towards_the_session_limit() {
 
     let mut log = Log::new();
     log.store.set_limits(Limits { sessions: 2, ..Limits::default() });
-    let owner = Principal::User(UserKey([1; 8]));
+    let owner = Principal::User(UserKey::new([1; 8]));
     let open = LargeCall::OpenAs { owner, primary: FIRST, slots: Vec::new() }.to_command();
     let mut pending = Pending::default();
     let Ok(Admitted::Append(admission)) = log.store.admit(&open, &mut pending) else {

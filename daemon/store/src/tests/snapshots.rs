@@ -274,7 +274,8 @@ fn the_owner_of_a_session_survives_a_snapshot_and_a_split_and_counts_in_the_dige
     use haystack_wire::keys::UserKey;
     use haystack_wire::message::access::{Ownership, Principal};
 
-    let owners = [Principal::TRUSTED, Principal::User(UserKey([1; 8])), Principal::User(UserKey([2; 8]))];
+    let owners =
+        [Principal::TRUSTED, Principal::User(UserKey::new([1; 8])), Principal::User(UserKey::new([2; 8]))];
     let digests = owners.map(|owner| {
         let mut log = log();
         log.apply(&Command::OpenSessionAs(owner));

@@ -22,7 +22,7 @@ use crate::scenario::Scenario;
 use crate::scenario::operations::Workload;
 
 const READ_WRITE: Rights = Rights { admin: false, ..Rights::ALL };
-const USER_KEY: UserKey = UserKey([1; 8]);
+const USER_KEY: UserKey = UserKey::new([1; 8]);
 
 /// The settings that all processes of a run share.
 #[derive(Debug)]

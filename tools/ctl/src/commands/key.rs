@@ -90,7 +90,7 @@ fn client_key(asked: &KeyClient, context: &Context) -> Result<String, Failure> {
     let file = from.display();
     let text = match &asked.user {
         Some(name) if let Some(primary) = keys.cluster_keys().next() => {
-            let unused = UserKey(*random()?.first_chunk().expect("a key is longer"));
+            let unused = UserKey::new(*random()?.first_chunk().expect("a key is longer"));
             keys.user_key(give_key(name, unused, (from, primary), context)?)
         }
         _ => asked.rights.and_then(|rights| keys.client_key(rights)),

@@ -206,7 +206,7 @@ impl Lab {
 
     /// Adds a user, and returns its key file.
     fn add_user(&mut self, name: &str, words: &str, prefixes: &[&'static str]) -> String {
-        let key = UserKey([self.sim.node(0).shared().users.len() as u8; 8]);
+        let key = UserKey::new([self.sim.node(0).shared().users.len() as u8; 8]);
         let grant = Grant::from_words(words, prefixes.iter().map(|it| Bytes::from(*it)).collect()).unwrap();
         self.configure(self.change(name, grant, Some(key)));
         self.keys.user_key(key).unwrap()

@@ -106,7 +106,7 @@ fn changes_and_readings_match_golden_bytes() {
 
 #[test]
 fn grants_and_owners_match_golden_bytes() {
-    let key = UserKey([7; 8]);
+    let key = UserKey::new([7; 8]);
     let confined = User { databases: "0,9".parse().unwrap(), key: Some(key), ..user() };
     check(&[(confined, "01 75 02 01 61 01 62 0b 01 01 70 0201 01 07*8")]);
     let owner = Principal::User(key);
