@@ -18,7 +18,7 @@ macro_rules! mutations {
     ($(#[$about:meta] $area:ident { $($(#[$doc:meta])+ $name:ident,)+ })+) => {
         /// One broken rule (docs/internals/testing.md#mutations).
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        #[repr(u8)]
+        #[repr(u16)]
         pub enum Mutation {
             $($($(#[$doc])+ $name,)+)+
         }
@@ -617,7 +617,7 @@ impl Mutations {
     #[cfg(feature = "mutations")]
     #[inline]
     pub const fn contains(self, mutation: Mutation) -> bool {
-        matches!(self.enabled, Some(enabled) if enabled as u8 == mutation as u8)
+        matches!(self.enabled, Some(enabled) if enabled as u16 == mutation as u16)
     }
 }
 
