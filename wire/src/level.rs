@@ -62,6 +62,10 @@ levels! {
         Grants,
         /// `Query::WatchWhole`.
         WholeChanges,
+        /// The registries of Redis functions.
+        Functions,
+        /// Deadlines of hash fields.
+        FieldExpiry,
     }
 }
 
