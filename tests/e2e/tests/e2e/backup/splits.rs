@@ -34,8 +34,10 @@ fn only_an_automatic_cluster_with_divisible_data_is_split_to_the_partition_size(
         let cluster = Cluster::durable(1, &["--partitions", partitions, "--replicas", "1"]);
         cluster.order(&["config", "set", "partition_size", "1MiB"]);
         restore(&cluster, &backup(prefix, 300), 0);
-        let groups = cluster.ask(&["status"])["groups"].as_array().unwrap().len();
-        assert_eq!(groups - 1, expected, "{partitions} {prefix}");
+        let status = cluster.ask(&["status"]);
+        assert_eq!(status["groups"].as_array().unwrap().len() - 1, expected, "{partitions} {prefix}");
+        // A transaction across partitions would keep its values in memory twice, until its reply is acknowledged.
+        assert_eq!(status["answers"][0]["counters"]["store.prepares"], 0, "{partitions} {prefix}");
     }
 }
 

@@ -155,6 +155,13 @@ impl<'a> Target<'a> {
         })
     }
 
+    /// Connects again before the restore begins, so that the records are bundled by the new partitions. A bundle for several
+    /// partitions is slower, and its reply keeps its values in memory, which may then not suffice for the backup.
+    pub(super) fn forget_partitions(&mut self) -> Result<(), Failure> {
+        self.connection = self.context.open_for_restore()?;
+        Ok(())
+    }
+
     /// Sends an admin request. The inner error is the reason why the coordinator has not accepted it this time.
     fn order(&mut self, view: &View, order: Order, dry: bool) -> Result<Result<Accepted, String>, Failure> {
         match ask::order(&mut self.connection, view.admin_target(), order, dry) {
