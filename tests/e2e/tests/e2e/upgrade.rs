@@ -3,6 +3,7 @@
 //! The tests of stored files need only the golden files. The others need released programs, which the suite `upgrade` builds.
 
 mod commands;
+mod coordination;
 mod ctl;
 mod deployment;
 mod frozen;
