@@ -70,11 +70,13 @@ pub(super) struct Running {
     map_deadline: Option<Instant>,
     /// The task's entry in [`Thread::timers`].
     timer: Option<Instant>,
+    /// Whether an outcome or a timer has affected the task since the application was last woken.
+    has_news: bool,
 }
 
 impl Running {
     pub(super) fn new(task: Arc<Task<dyn Machine>>, timeout: Duration, alarm: Option<Instant>) -> Self {
-        Self { task, timeout, alarm, map_deadline: None, timer: None }
+        Self { task, timeout, alarm, map_deadline: None, timer: None, has_news: false }
     }
 }
 
@@ -178,8 +180,9 @@ impl Thread {
                 self.reply(op, outcome.map(Output::Answer).map_err(ClientError::of_data));
                 continue;
             };
-            if let Some(running) = self.tasks.get(&id) {
+            if let Some(running) = self.tasks.get_mut(&id) {
                 running.task.lock().machine.handle_outcome(tag, outcome, now);
+                running.has_news = true;
                 self.dirty.insert(id);
             }
         }
@@ -281,10 +284,15 @@ impl Thread {
             let Some(mut running) = self.tasks.remove(&id) else { continue };
             if let Some(at) = running.timer.take() {
                 self.timers.remove(&(at, id));
+                running.has_news |= at <= now;
             }
+            let requests = self.task_requests.len();
             if self.poll_task(id, &mut running, now) {
                 self.timers.extend(running.timer.map(|at| (at, id)));
-                running.task.notify();
+                // A poll that the application has asked for, and that only sends a request, has nothing to tell it.
+                if std::mem::take(&mut running.has_news) || self.task_requests.len() == requests {
+                    running.task.notify();
+                }
                 self.tasks.insert(id, running);
             } else {
                 self.without_map.remove(&id);
@@ -321,6 +329,7 @@ impl Thread {
                 Ok(op) => drop(self.task_requests.insert(op, (id, tag))),
                 Err(error) => {
                     state.machine.handle_outcome(tag, Err(error), now);
+                    running.has_news = true;
                     self.dirty.insert(id);
                     break;
                 }
