@@ -5,6 +5,7 @@ mod error;
 mod initial_watch;
 mod list;
 mod lock;
+mod lookahead;
 mod shared;
 mod task;
 mod thread;

@@ -8,10 +8,13 @@ use event_listener::EventListener;
 use futures_core::Stream;
 use haystack_wire::message::data::Pattern;
 
+use super::lookahead::{Lookahead, Take};
 use super::shared::Owned;
 use super::watch::has_contact;
 use super::{Client, ClientError, Event, WatchOptions};
 use crate::core::data::{self, Watcher};
+
+const TAKE: Take<data::Update> = |watcher| watcher.poll_update(usize::MAX);
 
 /// What to do with a local copy of the watched keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +37,7 @@ pub enum Update {
 pub struct InitialWatch {
     client: Client,
     pattern: Pattern,
-    task: Owned<Watcher>,
+    task: Owned<Lookahead<data::Update>>,
     listener: Option<EventListener>,
     has_ended: bool,
 }
@@ -57,22 +60,26 @@ impl InitialWatch {
 
     fn poll_update(&mut self, cx: &mut Context<'_>) -> Poll<Result<Update, ClientError>> {
         let polled = self.task.poll_until(&mut self.listener, cx, |state| {
-            state.machine.poll_update(usize::MAX).map_err(ClientError::from).transpose()
+            state.machine.pop().map_err(ClientError::from).transpose()
         });
-        let update = match ready!(polled) {
+        let polled = ready!(polled);
+        let needs_poll = matches!(polled, Ok((_, true)));
+        let update = match polled.map(|(update, _)| update) {
             Ok(data::Update::Changes(events)) => {
                 Update::Changes(events.into_iter().map(Event::new).collect())
             }
             Ok(data::Update::Synced) => Update::Synced,
             // A full restore may have replaced the cluster.
             Err(ClientError::HistoryLost | ClientError::OtherCluster) => {
-                let watcher = Watcher::initial(self.pattern.clone()).with_types();
+                let watcher = Lookahead::new(Watcher::initial(self.pattern.clone()).with_types(), TAKE);
                 self.task = Owned::start(&self.client.shared, watcher, self.client.timeout, None);
                 Update::Reset
             }
             Err(error) => return Poll::Ready(Err(error)),
         };
-        self.task.schedule();
+        if needs_poll {
+            self.task.schedule();
+        }
         Poll::Ready(Ok(update))
     }
 }
@@ -101,7 +108,7 @@ impl Client {
     /// The errors of [`watch_with`](Self::watch_with).
     pub async fn watch_initial(&self, options: WatchOptions) -> Result<InitialWatch, ClientError> {
         let pattern = options.pattern.clone();
-        let task = self.establish(options.with_collections(), true).await?;
+        let task = self.establish(options.with_collections(), true, TAKE).await?;
         Ok(InitialWatch { client: self.clone(), pattern, task, listener: None, has_ended: false })
     }
 }

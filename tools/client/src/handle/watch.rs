@@ -11,6 +11,7 @@ use haystack_client_core::{Error, Wait};
 use haystack_wire::ids::Version;
 use haystack_wire::message::data::{self as wire, Pattern};
 
+use super::lookahead::{Lookahead, Take};
 use super::shared::Owned;
 use super::{Client, ClientError, ResumeToken, own};
 use crate::CollectionType;
@@ -103,7 +104,7 @@ impl Event {
 #[derive(Debug)]
 #[must_use = "dropping a watch ends it"]
 pub struct Watch {
-    task: Owned<Watcher>,
+    task: Owned<Lookahead<TypedEvent>>,
     listener: Option<EventListener>,
     has_ended: bool,
 }
@@ -132,16 +133,18 @@ impl Watch {
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, ClientError>> {
         let polled = self.task.poll_until(&mut self.listener, cx, |state| {
-            state.machine.poll_typed_event().map_err(ClientError::from).transpose()
+            state.machine.pop().map_err(ClientError::from).transpose()
         });
-        let event = ready!(polled)?;
-        self.task.schedule();
+        let (event, needs_poll) = ready!(polled)?;
+        if needs_poll {
+            self.task.schedule();
+        }
         Poll::Ready(Ok(Event::new(event)))
     }
 }
 
-pub(super) fn has_contact(task: &Owned<Watcher>) -> bool {
-    task.with(|state| state.map_error.is_none() && state.machine.has_contact())
+pub(super) fn has_contact<T>(task: &Owned<Lookahead<T>>) -> bool {
+    task.with(|state| state.map_error.is_none() && state.machine.watcher.has_contact())
 }
 
 impl Stream for Watch {
@@ -180,15 +183,17 @@ impl Client {
     /// # Errors
     /// The errors of [`watch`](Self::watch), and [`ClientError::HistoryLost`] if a resume token is too old.
     pub async fn watch_with(&self, options: WatchOptions) -> Result<Watch, ClientError> {
-        Ok(Watch { task: self.establish(options, false).await?, listener: None, has_ended: false })
+        let task = self.establish(options, false, Watcher::poll_typed_event).await?;
+        Ok(Watch { task, listener: None, has_ended: false })
     }
 
     /// Starts a watcher, and waits until it is established. One that keeps a copy lists the keys unless it resumes.
-    pub(super) async fn establish(
+    pub(super) async fn establish<T: Send + 'static>(
         &self,
         options: WatchOptions,
         keeps_copy: bool,
-    ) -> Result<Owned<Watcher>, ClientError> {
+        take: Take<T>,
+    ) -> Result<Owned<Lookahead<T>>, ClientError> {
         let mut watcher = match &options.resume {
             Some(token) => Watcher::resume(options.pattern, token)?,
             None if keeps_copy => Watcher::initial(options.pattern),
@@ -197,9 +202,9 @@ impl Client {
         watcher.set_keeps_copy(keeps_copy);
         let watcher = if options.collections { watcher.with_types() } else { watcher };
         let deadline = self.task_deadline();
-        let task = Owned::start(&self.shared, watcher, self.timeout, Some(deadline));
+        let task = Owned::start(&self.shared, Lookahead::new(watcher, take), self.timeout, Some(deadline));
         let established = task.until(|state| {
-            let watcher = &state.machine;
+            let watcher = &state.machine.watcher;
             if watcher.is_established() {
                 return Some(Ok(()));
             }
