@@ -68,18 +68,18 @@ pub(crate) const fn label(event: &ClusterEvent) -> &'static str {
         ClusterEvent::Restore { .. } => "reachable",
         ClusterEvent::Dead { .. } => "unreachable",
         ClusterEvent::Decided { .. } => "state",
+        ClusterEvent::View { .. } => "replicas",
         _ => event.name(),
     }
 }
 
-/// Describes the node or group that an event concerns.
+/// Describes an event in terms of nodes and partitions. Ballots, views and epochs appear only in JSON.
 pub(crate) fn subject(
     event: &ClusterEvent,
     reason: Option<SplitReason>,
     names: &BTreeMap<NodeId, String>,
 ) -> String {
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.short());
-    let leader = |ballot: &Ballot| format!("{} (ballot {})", name(&ballot.node), ballot.n);
     match event {
         ClusterEvent::Alive { info } => format!("{} ({})", name(&info.node), info.addr),
         ClusterEvent::Suspect { node } => format!("{} has stopped answering this node", name(node)),
@@ -94,12 +94,13 @@ pub(crate) fn subject(
             };
             format!("the coordinator has marked {} as {}{effect}", name(node), state_word(*state))
         }
-        ClusterEvent::Leader { group, leader: led } => {
-            format!("{}: {}", group_name(*group), led.as_ref().map_or_else(|| "NONE".to_owned(), leader))
+        ClusterEvent::Leader { group, leader: Some(ballot) } => {
+            format!("{} leads {}", name(&ballot.node), group_name(*group))
         }
-        ClusterEvent::View { group, view } => format!("{}: view {view}", group_name(*group)),
-        ClusterEvent::Coordinator { leader: ballot } => leader(ballot),
-        ClusterEvent::Map { epoch } => format!("the partition map has changed (epoch {epoch})"),
+        ClusterEvent::Leader { group, leader: None } => format!("{} has no leader", group_name(*group)),
+        ClusterEvent::View { group, .. } => format!("{} has a new set of replicas", group_name(*group)),
+        ClusterEvent::Coordinator { leader } => format!("{} is the coordinator", name(&leader.node)),
+        ClusterEvent::Map { .. } => "the partition map has changed".to_owned(),
         ClusterEvent::Conflict(what) => what.clone(),
         ClusterEvent::Planned { plan, group, purpose, replicas } => {
             let replicas: Vec<String> = replicas.iter().map(name).collect();
