@@ -113,7 +113,7 @@ def test_a_cluster_client_outlives_the_only_primary(tmp_path):
 @pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGTERM])
 def test_sentinels_agree_on_a_primary_and_announce_its_successor(tmp_path, stop):
     with Cluster(tmp_path) as cluster:
-        until(lambda: "the primary is" in run(*cluster.ctl, "status"), SLOW_POLL)
+        until(lambda: "the primary is" in run(*cluster.ctl, "status", "--verbose"), SLOW_POLL)
         until(lambda: len({primary(cluster, node, "any-name") for node in range(3)}) == 1)
         old = primary(cluster, 0)
         others = [node for node in range(3) if node != old]

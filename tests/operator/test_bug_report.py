@@ -75,7 +75,7 @@ def plant(cluster: Cluster, directory: Path) -> None:
         config.write_text(valid)
 
     def status() -> str:
-        return subprocess.run([*ctl, "status"], capture_output=True, text=True).stdout
+        return subprocess.run([*ctl, "status", "--verbose"], capture_output=True, text=True).stdout
 
     until(lambda: all(f"planted-{it}" in status() for it in ["cache", "first", "program"]), SLOW_POLL)
     assert "planted-user" in run(*ctl, "events")

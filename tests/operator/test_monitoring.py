@@ -56,7 +56,7 @@ def test_the_http_port_shows_no_prefix(cluster):
     run(*cluster.ctl, "cache", "add", "--prefix", "tenant-acme:")
     until(lambda: "cache: prefix" in cluster.get("/page.json"))
     assert "acme" not in cluster.get("/page.json") + cluster.get("/metrics")
-    assert "tenant-acme:" in ctl(cluster, "status").stdout
+    assert "tenant-acme:" in ctl(cluster, "status", "--verbose").stdout
 
 
 def test_redis_latency_has_fixed_labels_and_survives_a_reset(cluster):

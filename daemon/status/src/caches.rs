@@ -144,7 +144,7 @@ mod tests {
     use crate::fixtures::{self, status_of, view_of};
     use crate::health::{Health, judge};
     use crate::show::warnings;
-    use crate::tests::text_of;
+    use crate::tests::{text_of, verbose_text_of};
 
     fn view_with(evictable_bytes: u64) -> View {
         let mut view = view_of([status_of(1)]);
@@ -163,13 +163,13 @@ mod tests {
     fn a_full_cache_is_healthy_and_only_protected_data_fills_a_node() {
         let view = view_with(50 << 20);
         assert_eq!((judge(&view).health, warnings(&view)), (Health::Ok, warnings(&view_of([status_of(1)]))));
-        let text = text_of(&view);
+        let text = verbose_text_of(&view);
         for part in [
             r#"prefix "a\nb" in database 1"#,
             "for one replica: db1 99",
             "3 hits (75.0 %), 1 miss, 0 evictions",
         ] {
-            assert!(text.contains(part), "{text}");
+            assert!(text.contains(part) && !text_of(&view).contains(part), "{text}");
         }
         assert!(warnings(&view_with(10 << 20)).iter().any(|it| it.contains("approaching its memory limit")));
         assert_eq!(judge(&view_with(0)).health, Health::Degraded);

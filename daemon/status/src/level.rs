@@ -70,6 +70,12 @@ fn rises_by_itself(view: &View, levels: Levels) -> bool {
     levels.current.is_served() && !is_held
 }
 
+/// Whether some member supports a higher level than the one in force.
+pub(crate) fn is_upgrading(view: &View) -> bool {
+    let levels = Levels::of(view);
+    !levels.current.includes(levels.newest)
+}
+
 /// The status line that shows the feature level and how it is raised.
 pub(crate) fn line(view: &View) -> Option<String> {
     let levels = (!view.groups.is_empty()).then(|| Levels::of(view))?;
@@ -78,7 +84,7 @@ pub(crate) fn line(view: &View) -> Option<String> {
             "; all nodes support {level}, and raise it within 24 hours. `haystackctl upgrade finalize` does that now"
         ),
         Some(level) => format!("; all nodes support {level}: run `haystackctl upgrade finalize`"),
-        None if !levels.current.includes(levels.newest) => {
+        None if is_upgrading(view) => {
             let lags = |row: &&NodeStatus| {
                 view.condition(row.node).is_none_or(|it| !it.supported.includes(levels.newest))
             };

@@ -32,45 +32,54 @@ const UNGROUPED_MAX: usize = 4;
 /// The maximum number of node names in a table cell. Beyond that, only the count is shown.
 const NAMES_MAX: usize = 4;
 
-/// The text of `status`: the verdict with its causes and remedies, then the nodes and the unhealthy groups, or all with
-/// `all_groups`. The last line has the health and the totals, and scripts rely on that.
-pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
-    let mut text = format!(
-        "{}\n\n{}\n\n{}\n\n",
-        verdict(view, report).join("\n"),
-        headline(view, all_groups),
-        nodes(view)
-    );
-    text.extend(redis::table(view).into_iter().chain(caches::table(view)).map(|table| table + "\n\n"));
-    let shown: Vec<&GroupStatus> =
-        view.groups.iter().filter(|group| all_groups || !is_well(view, group)).collect();
-    let is_grouped = !all_groups && shown.len() > UNGROUPED_MAX;
-    if is_grouped {
-        text.push_str(&format!("{}\n\n", groups_by_condition(view, &shown)));
-    } else if !shown.is_empty() {
-        text.push_str(&format!("{}\n\n", groups(view, &shown, all_groups)));
+/// The text of `status`: the verdict with its causes and remedies, the tables that help to find a cause, and the notes. Only
+/// `is_verbose` adds what needs no attention. The last line has the health and the totals, and scripts rely on that.
+pub fn text(view: &View, report: &Report, is_verbose: bool) -> String {
+    let mut lines = verdict(view, report);
+    if is_verbose || report.health != Health::Ok {
+        lines.push(format!("\n{}\n", tables(view, is_verbose).join("\n\n")));
     }
-    if all_groups && !view.groups.is_empty() {
-        text.push_str(&format!("{}\n", groups_in_short(view)));
-    }
-    let facts = storage::line(view)
-        .into_iter()
-        .chain(level::line(view))
-        .chain(shared::line(view))
-        .chain(redis::lines(view));
-    for line in facts.chain(backup::line(view)).chain(splits::lines(view)).chain(changes::lines(view)) {
-        text.push_str(&format!("{line}\n"));
-    }
-    for (names, waits_for) in waits(view) {
-        text.push_str(&format!("{}: {waits_for}\n", names.join(", ")));
-    }
+    lines.extend(notes(view, is_verbose));
+    lines.extend(waits(view).iter().map(|(names, waits_for)| format!("{}: {waits_for}", names.join(", "))));
     if report.health != Health::Ok && !view.silent.is_empty() {
-        text.push_str(&format!("no answer from {}\n", view.silent.join(", ")));
+        lines.push(format!("no answer from {}", view.silent.join(", ")));
     }
-    if let Some(deficit) = deficit(view) {
-        text.push_str(&format!("{deficit}\n"));
+    lines.extend(deficit(view));
+    lines.push(summary(view, report));
+    lines.join("\n")
+}
+
+/// The headline, the nodes and the unhealthy groups. `is_verbose` adds the Redis ports, the caches and the healthy groups.
+fn tables(view: &View, is_verbose: bool) -> Vec<String> {
+    let mut tables = vec![headline(view, is_verbose), nodes(view)];
+    if is_verbose {
+        tables.extend(redis::table(view));
+        tables.extend(caches::table(view));
     }
-    text + &summary(view, report)
+    let shown = Vec::from_iter(view.groups.iter().filter(|group| is_verbose || !is_well(view, group)));
+    if !is_verbose && shown.len() > UNGROUPED_MAX {
+        tables.push(groups_by_condition(view, &shown));
+    } else if !shown.is_empty() {
+        tables.push(groups(view, &shown, is_verbose));
+    }
+    tables
+}
+
+/// How safe the data is, and what is changing. `is_verbose` adds the cluster's settings.
+fn notes(view: &View, is_verbose: bool) -> Vec<String> {
+    let mut lines = Vec::new();
+    if is_verbose {
+        lines.extend((!view.groups.is_empty()).then(|| groups_in_short(view)));
+        lines.extend(shared::line(view));
+        lines.extend(redis::lines(view));
+        lines.extend(splits::size_line(view));
+    }
+    lines.extend(level::line(view).filter(|_| is_verbose || level::is_upgrading(view)));
+    lines.extend(storage::line(view));
+    lines.extend(backup::line(view));
+    lines.extend(splits::unused_nodes_line(view));
+    lines.extend(changes::lines(view));
+    lines
 }
 
 /// The lines that an operator reads first.
@@ -312,7 +321,7 @@ fn groups_by_condition(view: &View, shown: &[&GroupStatus]) -> String {
         ]
     });
     let columns = [
-        Column::left("unhealthy (--groups lists each)"),
+        Column::left("unhealthy (--verbose lists each)"),
         Column::left("leaders"),
         Column::right("replicas"),
         Column::left("missing on"),

@@ -48,31 +48,32 @@ pub(crate) const fn explanation(reason: SplitReason) -> &'static str {
     }
 }
 
-/// If the cluster splits automatically, says at which size, and whether nodes are still without data.
-pub(crate) fn lines(view: &View) -> Vec<String> {
-    let Some(SplitSettings { auto_split: true, partition_size }) = SplitSettings::from_status(&view.base)
-    else {
-        return Vec::new();
-    };
+/// The cluster's settings, if it splits automatically.
+fn automatic(view: &View) -> Option<SplitSettings> {
+    SplitSettings::from_status(&view.base).filter(|settings| settings.auto_split)
+}
+
+/// If the cluster splits automatically, says at which size.
+pub(crate) fn size_line(view: &View) -> Option<String> {
     let default = "1 GiB, or a quarter of the median memory limit if that is less, but only if there are more nodes \
                    than replicas, or a node holds over 8 GiB";
-    let mut lines = vec![format!(
-        "partitions split automatically above {}",
-        partition_size.map_or_else(|| default.to_owned(), units::about)
-    )];
+    let size = automatic(view)?.partition_size.map_or_else(|| default.to_owned(), units::about);
+    Some(format!("partitions split automatically above {size}"))
+}
+
+/// If the cluster splits automatically, explains why some nodes are still without data.
+pub(crate) fn unused_nodes_line(view: &View) -> Option<String> {
+    automatic(view)?;
     let is_unused = |row: &NodeStatus| {
         let mut replicas = view.partitions().flat_map(|group| &group.replicas);
         row.up && row.state == Some(NodeState::Up) && replicas.all(|replica| Some(replica.node) != row.node)
     };
     // A split cannot be undone, and cures no problem.
-    if view.nodes.iter().any(is_unused) && judge(view).health == Health::Ok {
-        lines.push(
-            "some nodes hold no partition. They get one when the data grows, or independent keys keep a leader half busy \
-             for a minute. To use them now, run `haystackctl split`, then `rebalance`"
-                .to_owned(),
-        );
-    }
-    lines
+    (view.nodes.iter().any(is_unused) && judge(view).health == Health::Ok).then(|| {
+        "some nodes hold no partition. They get one when the data grows, or independent keys keep a leader half busy \
+         for a minute. To use them now, run `haystackctl split`, then `rebalance`"
+            .to_owned()
+    })
 }
 
 /// A warning for each partition that is too large but cannot be split.
@@ -91,6 +92,7 @@ format!("{} exceeds partition_size but cannot be split, because {holder} holds m
 mod tests {
     use super::*;
     use crate::fixtures::{status_of, view_of};
+    use crate::tests::text_of;
 
     #[test]
     fn warning_about_an_oversized_slot_names_its_redis_database() {
@@ -103,14 +105,17 @@ mod tests {
     #[test]
     fn status_of_an_automatic_cluster_gives_the_split_size_and_explains_empty_nodes() {
         let mut status = status_of(1);
-        assert!(lines(&view_of([status.clone()])).is_empty());
+        assert_eq!(size_line(&view_of([status.clone()])), None);
         status
             .counters
             .extend(SplitSettings { auto_split: true, partition_size: Some(8 << 20) }.to_counters());
-        assert_eq!(lines(&view_of([status.clone()])), ["partitions split automatically above 8.0 MiB"]);
+        let view = view_of([status.clone()]);
+        assert_eq!(size_line(&view).unwrap(), "partitions split automatically above 8.0 MiB");
+        assert_eq!(unused_nodes_line(&view), None);
         status.groups.iter_mut().for_each(|group| group.replicas.truncate(2));
-        assert_eq!(lines(&view_of([status.clone()])).len(), 1, "a degraded cluster is not advised to split");
+        let degraded = view_of([status.clone()]);
+        assert_eq!(unused_nodes_line(&degraded), None, "a degraded cluster is not advised to split");
         status.degree = 2;
-        assert!(lines(&view_of([status]))[1].contains("hold no partition"));
+        assert!(text_of(&view_of([status])).contains("hold no partition"));
     }
 }

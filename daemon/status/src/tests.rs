@@ -22,6 +22,10 @@ pub(super) fn text_of(view: &View) -> String {
     show::text(view, &judge(view), false)
 }
 
+pub(super) fn verbose_text_of(view: &View) -> String {
+    show::text(view, &judge(view), true)
+}
+
 #[test]
 fn one_status_shows_a_healthy_cluster_as_ok_and_ready() {
     let view = view_of([status_of(2)]);

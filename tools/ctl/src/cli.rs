@@ -206,7 +206,7 @@ pub(crate) enum Command {
     Init(Init),
     /// Set up this host from a cluster's bundle
     Install(Install),
-    /// Write the bundle again, with this host's current config, keys and users
+    /// Write this host's current config, keys and users to the bundle, for `install` on other hosts
     Bundle(Bundle),
     /// Update this host's certificate, key files and bundle, as the package's timer does
     Refresh(Bundle),
@@ -229,9 +229,9 @@ pub(crate) enum Command {
 /// Arguments of `status`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Status {
-    /// List healthy partitions too, with their views and the epoch
-    #[structopt(long)]
-    pub(crate) groups: bool,
+    /// Also show what needs no attention: every node and partition, memory, Redis ports, caches and settings
+    #[structopt(long, visible_alias = "groups")]
+    pub(crate) verbose: bool,
 }
 
 /// Arguments of `top`.

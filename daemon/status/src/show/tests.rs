@@ -1,11 +1,35 @@
 use haystack_wire::ids::{LogIndex, ViewId};
+use haystack_wire::message::splitting::SplitSettings;
 use serde_json::{Value, json};
 
 use super::super::health::judge;
 use super::*;
 use crate::fixtures::{founding, group, node, status_of, view_of, without, words};
 use crate::json::to_value;
-use crate::tests::text_of;
+use crate::tests::{text_of, verbose_text_of};
+
+#[test]
+fn a_healthy_cluster_takes_four_lines_whatever_its_number_of_partitions() {
+    for partitions in [1, 1024] {
+        let mut status = status_of(1);
+        status.groups.truncate(1);
+        status.groups.extend((1..=partitions).map(|number| group(number, (number % 3 + 1) as u8, None)));
+        status.counters.extend(SplitSettings { auto_split: true, partition_size: None }.to_counters());
+        let view = view_of([status]);
+        let text = text_of(&view);
+        let starts = Vec::from_iter(text.lines().map(|line| line.split([';', ',']).next().unwrap()));
+        let expected = [
+            "ok: nothing needs attention",
+            "the cluster can survive 1 host failure",
+            "storage: memory",
+            "ok: 3 of 3 nodes up",
+        ];
+        assert_eq!(starts, expected, "{text}");
+        let verbose = verbose_text_of(&view);
+        let rest = ["as seen by n1", "127.0.0.2:7400", "feature level: ", "partitions split automatically"];
+        assert!(text.lines().chain(rest).all(|part| verbose.contains(part)), "{verbose}");
+    }
+}
 
 #[test]
 fn missing_replicas_are_summarized_above_the_health_line() {
@@ -90,18 +114,18 @@ fn healthy_groups_views_and_the_epoch_are_shown_only_on_request() {
     assert!(!words(&short_text).contains(&row), "{short_text}");
     let short = "3 of 3 groups (the directory and the partitions) have a leader and all replicas, views 0 to 4, largest lag 3 \
                  entries (partition 2)";
-    let all = text(&view, &judge(&view), true);
+    let all = verbose_text_of(&view);
     assert!(all.contains(short) && all.contains(", epoch 1, "), "{all}");
     assert!(words(&all).contains(&row), "{all}");
 }
 
 #[test]
 fn zone_and_host_columns_are_shown_only_if_a_node_sets_them() {
-    let text = text_of(&view_of([status_of(1)]));
+    let text = verbose_text_of(&view_of([status_of(1)]));
     assert!(!text.contains("zone") && !text.contains("  host "), "{text}");
     let mut status = status_of(1);
     status.nodes[1].zone = "east".to_owned();
-    let text = text_of(&view_of([status]));
+    let text = verbose_text_of(&view_of([status]));
     let lines = words(&text);
     assert!(lines.iter().any(|line| line.starts_with(&["n2", "127.0.0.2:7400", "east", "up"])), "{text}");
     assert!(lines.iter().any(|line| line.starts_with(&["n1", "127.0.0.1:7400", "-", "up"])), "{text}");
@@ -204,5 +228,5 @@ fn status_text_fits_one_screen_with_a_thousand_unhealthy_partitions() {
         "{text}"
     );
     assert!(text.contains("the directory, 683 partitions (1, 3, 4, 6, 7, ...)"), "{text}");
-    assert!(super::text(&view, &judge(&view), true).lines().count() > 1024);
+    assert!(verbose_text_of(&view).lines().count() > 1024);
 }

@@ -27,7 +27,7 @@ SIGNALS:
 const EVERYDAY: [&str; 9] = ["status", "get", "put", "delete", "list", "watch", "top", "events", "backup"];
 
 /// Each heading with its commands. A test checks that every command is here once.
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Update, expire and lock keys",
         &[
@@ -35,10 +35,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "lock", "register",
         ],
     ),
-    (
-        "Set up hosts",
-        &["init", "install", "bundle", "certificate", "authority", "refresh", "kubernetes", "completions"],
-    ),
+    ("Set up hosts", &["init", "install", "bundle", "certificate", "authority", "completions"]),
     (
         "Inspect the cluster",
         &[
@@ -73,6 +70,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Upgrade and recover", &["rolling-check", "upgrade", "recover", "found"]),
+    ("Internal commands, which systemd and the Helm chart run", &["refresh", "kubernetes"]),
 ];
 
 /// The names of the commands.

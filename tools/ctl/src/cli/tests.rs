@@ -119,10 +119,12 @@ fn help_states_the_purpose_and_the_exit_statuses() {
 
 #[test]
 fn inspection_commands_parse_with_their_options() {
-    let (Command::Status(status), _) = asked("haystackctl status --groups --json") else {
-        panic!("no status")
-    };
-    assert!(status.groups);
+    for (flag, is_verbose) in [("--json", false), ("--verbose", true), ("--groups", true)] {
+        let (Command::Status(status), _) = asked(&format!("haystackctl status {flag}")) else {
+            panic!("no status")
+        };
+        assert_eq!(status.verbose, is_verbose, "{flag}");
+    }
     let (Command::Partitions(parts), options) = asked("haystackctl partitions --of n2 --json") else {
         panic!("no partitions")
     };
@@ -202,7 +204,7 @@ fn every_suggested_command_exists() {
 }
 
 #[test]
-fn help_lists_the_everyday_commands_first_and_each_command_once() {
+fn help_lists_everyday_commands_first_internal_ones_last_and_each_once() {
     let Ok(Asked::Text(help)) = parse(["haystackctl", "--help"].map(OsString::from)) else {
         panic!("no help")
     };
@@ -210,6 +212,7 @@ fn help_lists_the_everyday_commands_first_and_each_command_once() {
     let (list, _) = list.split_once("EXIT STATUS").unwrap();
     let names = Vec::from_iter(list.lines().filter_map(|line| line.strip_prefix("    ")?.split(' ').next()));
     assert_eq!(names[..4], ["status", "get", "put", "delete"]);
+    assert_eq!(names[names.len() - 2..], ["refresh", "kubernetes"]);
     for command in COMMANDS.iter() {
         assert_eq!(names.iter().filter(|name| *name == command).count(), 1, "{command}");
     }

@@ -42,7 +42,7 @@ pub(crate) fn status(asked: &Asked, context: &Context) -> Result<Exit, Failure> 
         Err(error) => return unseen(&context.failure(&error, false), context),
     };
     let report = judge(&view);
-    context.print(&show::text(&view, &report, asked.groups), &show::json(&view, &report))?;
+    context.print(&show::text(&view, &report, asked.verbose), &show::json(&view, &report))?;
     Ok(exit(report.health))
 }
 

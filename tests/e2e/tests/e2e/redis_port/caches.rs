@@ -58,7 +58,7 @@ fn a_full_cache_is_healthy_and_its_figures_are_shown() {
     let caches = cluster.poll_json(&["cache", "list"], is_counted);
     assert_eq!((&caches["rules"][0]["prefix"], &caches["keyspace_hits"]), (&json!("page:"), &json!(1)));
     assert!(caches["rules"][0]["bytes"].as_u64().unwrap() > 12 << 20, "{caches}");
-    let status = text(&cluster.ctl(&["status"]).stdout);
+    let status = text(&cluster.ctl(&["status", "--verbose"]).stdout);
     assert!(
         status.contains(r#"prefix "page:" in database 0"#) && !status.contains("memory limit"),
         "{status}"

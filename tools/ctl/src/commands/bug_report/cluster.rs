@@ -8,7 +8,7 @@ use super::{Found, OMITTED};
 use crate::commands::{config, events, status};
 use crate::context::Context;
 
-/// The output of `status --groups`, and its JSON, which has each node's counters.
+/// The output of `status --verbose`, and its JSON, which has each node's counters.
 pub(super) fn status(context: &Context) -> Found {
     let view = status::ask(context).map_err(|failure| failure.message)?.without_private();
     let report = judge(&view);
