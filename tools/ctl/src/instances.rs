@@ -208,6 +208,11 @@ pub(crate) fn configs(dir: &Path) -> Vec<Config> {
     read_configs(dir).0
 }
 
+/// Whether systemd runs the daemons, and `refresh`, with the files in `dir`.
+pub(crate) fn is_read_by_service(dir: &Path) -> bool {
+    dir == Path::new(CONFIG_DIR) && Path::new("/run/systemd/system").exists()
+}
+
 /// The state directories of the daemons in `dir`.
 pub(crate) fn state_dirs(dir: &Path) -> Vec<PathBuf> {
     configs(dir).iter().map(|config| config.state_dir(dir)).collect()

@@ -126,8 +126,8 @@ pub(super) fn warn_of_departure(view: &View, node: NodeId, context: &Context) {
     let Some((kind, rest)) = lists.into_iter().find(|(_, list)| !list.is_empty()) else { return };
     let endpoint = names.endpoint(addr, addr.port());
     say(&format!(
-        "warning: applications can no longer connect to {} once {} has left. The remaining {kind} are {}; \
-         `haystackctl addresses` prints all addresses",
+        "warning: applications can no longer connect to {} once {} has left. Remove it from their DNS name or \
+         their list. The remaining {kind} are {}; `haystackctl addresses` prints all addresses",
         endpoint.strip_suffix(&format!(":{DEFAULT_PORT}")).unwrap_or(&endpoint),
         view.name_of(node),
         rest.join(",")

@@ -9,6 +9,7 @@ use haystack_password::Credential;
 use haystack_wire::database::Database;
 use haystack_wire::grant::Databases;
 use haystack_wire::message::shared::{Reading, User};
+use rustix::fs::{FileType, fstat};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -144,8 +145,10 @@ fn apply(
         let new = new.as_ref().or_else(|| local_users(&reading).iter().find(|user| user.name == name));
         let revoked =
             Vec::from_iter(old.hashes.iter().filter(|hash| new.is_none_or(|it| !it.hashes.contains(hash))));
-        if !revoked.is_empty() {
-            say(&Logins::gather(editor.connection(), &view).describe(old, &revoked));
+        if !revoked.is_empty()
+            && let Some(connections) = Logins::gather(editor.connection(), &view).describe(old, &revoked)
+        {
+            say(&connections);
         }
     }
     let mut description = String::new();
@@ -177,14 +180,19 @@ fn apply(
     if context.json {
         output::json(&UserChangeJson { name, token })?;
     } else if let Some(token) = token {
-        say(if io::stdout().is_terminal() {
-            "this token is its password, and is shown only once:"
-        } else {
-            "its password is the token on standard output. Keep it, since it cannot be shown again"
-        });
+        if io::stdout().is_terminal() {
+            say("this token is its password, and is shown only once:");
+        } else if !is_output_saved() {
+            say("its password is the token on standard output. Keep it, since it cannot be shown again");
+        }
         output::line(&token)?;
     }
     Ok(Exit::Done)
+}
+
+/// Whether standard output is a regular file.
+fn is_output_saved() -> bool {
+    fstat(io::stdout()).is_ok_and(|it| FileType::from_raw_mode(it.st_mode) == FileType::RegularFile)
 }
 
 fn with_password(mut user: User, hash: &str, revokes_old: bool) -> Edited {

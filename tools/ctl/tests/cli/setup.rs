@@ -241,6 +241,19 @@ fn install_completes_its_own_cluster_and_changes_no_existing_file() {
 }
 
 #[test]
+fn init_names_the_next_steps_and_recommends_the_quickest_failover_first() {
+    let hosts = Hosts::new();
+    let init = |args: &str| hosts.run(&format!("init --redis --announce 198.51.100.1 198.51.100.1 {args}")).1;
+    let said = init("198.51.100.2 198.51.100.3 --zone east --dir a");
+    assert!(said.contains("install cluster.bundle --zone ZONE"), "{said}");
+    assert!(said.find("one DNS name").unwrap() < said.find("Sentinel fails over").unwrap(), "{said}");
+    let said = init("198.51.100.2 198.51.100.3 --tls-name redis.example --dir named");
+    assert!(said.contains("the name in the URL") && !said.contains("--tls-name"), "{said}");
+    let said = init("--dir single");
+    assert!(said.contains("For applications") && !said.contains("fail"), "{said}");
+}
+
+#[test]
 fn each_host_has_its_own_zone_and_inherits_a_metrics_address_that_suits_it() {
     let hosts = Hosts::new();
     hosts.succeeds("init --redis 127.0.0.1 --instances 2 --zone east --metrics 0.0.0.0:9000 --dir a");
@@ -251,7 +264,7 @@ fn each_host_has_its_own_zone_and_inherits_a_metrics_address_that_suits_it() {
     assert_eq!(hosts.site("c/instance-2.toml"), ["north", "192.0.2.3:9743"]);
 
     // No bundle has one host's address, whether `init` or `bundle` writes it.
-    assert!(hosts.run("bundle --dir c").1.contains("install cluster.bundle --zone ZONE"));
+    assert_eq!(hosts.run("bundle --dir c"), (0, "wrote cluster.bundle in c\n".to_owned(), String::new()));
     hosts.succeeds("init --redis 127.0.0.1 --metrics 192.0.2.1 --dir own");
     assert_eq!(hosts.site("own/haystackd.toml"), ["", "192.0.2.1:9742"]);
     for (from, name, has_zones) in [("c", "instance-1.toml", true), ("own", "haystackd.toml", false)] {

@@ -107,7 +107,11 @@ fn a_repeated_passwd_says_how_to_replace_the_lost_token_while_the_old_one_works(
     assert!(text(&refused.stderr).contains("`haystackctl user revoke --new web`"), "{refused:?}");
 
     store.cluster.order(&["user", "revoke", "--new", "web"]);
-    for token in [text(&passwd().stdout), old] {
+    let saved = tempfile::NamedTempFile::new().unwrap();
+    let mut redirected = store.cluster.ctl_command(&["user", "passwd", "web", "--timeout", "60"]);
+    let said = text(&redirected.stdout(saved.reopen().unwrap()).output().unwrap().stderr);
+    assert!(said.contains("has a new password") && !said.contains("token"), "{said}");
+    for token in [fs::read_to_string(saved.path()).unwrap(), old] {
         poll("a login", || (store.raw(0).ask(&["AUTH", "web", token.trim()]) == "+OK").then_some(()));
     }
     store.cluster.until_logged("n1", "cluster_addr: off");

@@ -53,25 +53,22 @@ pub(crate) fn authority(command: &AuthorityCommand, context: &Context) -> Result
         refresh::update(dir, name, &text, &mut written)?;
     }
     refresh::prepare_bundle(dir)?;
-    refresh::update(dir, BUNDLE, &Bundle::of_host(dir)?.0.to_text(), &mut written)?;
+    refresh::update(dir, BUNDLE, &Bundle::of_host(dir)?.to_text(), &mut written)?;
     refresh::reload(dir)?;
 
     let (text, json) = files::written(dir, written.iter().copied());
     let place = if dir == Path::new(CONFIG_DIR) { "" } else { ", with the same --dir" };
+    let hosts = "every host has the new bundle (`install --replace`)";
     let next = match command {
         AuthorityCommand::Add(_) => format!(
-            "Give ca.crt, which lists both CAs, to every application. Then run here{place}: haystackctl authority use"
+            "Once {hosts}, and every application the new ca.crt, run here{place}: haystackctl authority use"
         ),
-        AuthorityCommand::Use(_) => format!("Then run here{place}: haystackctl authority retire"),
+        AuthorityCommand::Use(_) => format!("Once {hosts}, run here{place}: haystackctl authority retire"),
         AuthorityCommand::Retire(_) => {
-            "Then give ca.crt to every application again. Until it has that file, it still trusts the old CA"
-                .to_owned()
+            format!("The old CA is trusted until {hosts}, and every application the new ca.crt")
         }
     };
-    let text = format!(
-        "{}\nCopy {BUNDLE} to each other host, and run there: haystackctl install --replace {BUNDLE}\n{next}",
-        if written.is_empty() { "nothing has changed" } else { &text }
-    );
+    let text = format!("{}\n{next}", if written.is_empty() { "nothing has changed" } else { &text });
     report(context, &text, &json)
 }
 

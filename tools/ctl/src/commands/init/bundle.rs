@@ -94,20 +94,17 @@ impl Bundle {
         )
     }
 
-    /// The bundle with the current files of the host in `dir`, and a note for each config that had settings of its own.
-    pub(super) fn of_host(dir: &Path) -> Result<(Self, Vec<String>), Failure> {
+    /// The bundle with the current files of the host in `dir`, without the settings that describe only that host.
+    pub(super) fn of_host(dir: &Path) -> Result<Self, Failure> {
         Self::read(dir, |config| config.was_durable(dir))
     }
 
     /// The bundle with a backup's copy of a host's files. This host's state directories say nothing about that one.
     pub(super) fn of_backup(dir: &Path) -> Result<Self, Failure> {
-        Self::read(dir, |_| None).map(|(bundle, _)| bundle)
+        Self::read(dir, |_| None)
     }
 
-    fn read(
-        dir: &Path,
-        was_durable: impl Fn(&Config) -> Option<bool>,
-    ) -> Result<(Self, Vec<String>), Failure> {
+    fn read(dir: &Path, was_durable: impl Fn(&Config) -> Option<bool>) -> Result<Self, Failure> {
         let configs = installed_configs(dir)?;
         let read = |name: &str| Ok::<_, Failure>((name.to_owned(), files::read(&dir.join(name))?));
         let key = instances::rotated_keys(dir)
@@ -123,14 +120,13 @@ impl Bundle {
             }
             None => all.push(served),
         }
-        let mut notes = Vec::new();
         for name in configs {
             let (name, text) = read(&name)?;
             // A host with an earlier release would reject the repeated keys.
             let text = presets::without_overridden(&text);
             let config =
                 Config::parse(&text).map_err(|problem| Failure::usage(format!("{name}: {problem}")))?;
-            let (mut text, mut omitted) = statements::without(&text, &HOST_SETTINGS);
+            let mut text = statements::without(&text, &HOST_SETTINGS);
             let is_durable = (config.durable().or_else(|| was_durable(&config)))
                 .unwrap_or_else(|| !text.contains(presets::MEMORY_MODE_COMMENT));
             // A new host has no state directory that would keep it in memory mode.
@@ -139,7 +135,6 @@ impl Bundle {
             }
             if let Some(shared) = site::without_own_metrics(&text) {
                 text = shared;
-                omitted.push("metrics");
             }
             // A cluster that has only its initial host has nobody to join.
             let configured = without_ports(&config.members());
@@ -153,16 +148,13 @@ impl Bundle {
                 // A cluster in memory mode bootstraps again after each total outage.
                 Some(members) => {
                     let seeds = statements::list("seeds", &members);
-                    text = statements::without(&text, &["seeds"]).0 + &seeds;
+                    text = statements::without(&text, &["seeds"]) + &seeds;
                 }
                 None => {}
             }
-            if !omitted.is_empty() {
-                notes.push(format!("the bundle's {name} omits this host's own {}", omitted.join(", ")));
-            }
             all.push((name, text));
         }
-        Ok((Self::new(all)?, notes))
+        Self::new(all)
     }
 
     pub(super) fn to_text(&self) -> String {

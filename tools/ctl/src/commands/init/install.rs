@@ -13,6 +13,7 @@ use super::files::{
     is_config,
 };
 use super::host::{Host, own_entry, without_ports};
+use super::replace::Replaced;
 use super::tls::{Authority, Identity, subject_name};
 use super::{disk, mandate, refresh, replace, report, site, start_command, unit};
 use crate::cli::{Certificate, Install};
@@ -60,8 +61,11 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
             ". If it was a node of this very cluster, add --keep-data instead",
         )?;
     }
-    let mut changed =
-        if replaces { replace::outdated_files(asked, &bundle, &wanted, is_member)? } else { Vec::new() };
+    let Replaced { names: mut changed, former } = if replaces {
+        replace::outdated_files(asked, &bundle, &wanted, is_member)?
+    } else {
+        Replaced::default()
+    };
     wanted.retain(|(name, _)| !files::is_taken(dir, name));
     create_with_mandate(asked, &bundle, is_member, &mut wanted)?;
     let is_new = files::names(&wanted).any(is_config);
@@ -85,13 +89,17 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
         changed.sort();
         changed.dedup();
     }
-    let (text, json) = files::written(dir, files::names(&wanted).chain(changed.iter().map(String::as_str)));
-    let when = if replaces && !is_new { "If the daemon is stopped," } else { "Then" };
-    report(
-        context,
-        &format!("{text}\n{when} run: {}", start_command(dir, bundle.get(CONFIG).is_none())),
-        &json,
-    )
+    let (mut text, json) =
+        files::written(dir, files::names(&wanted).chain(changed.iter().map(String::as_str)));
+    if let Some(former) = former {
+        text += &format!("; the former files are in {}", former.display());
+    }
+    // An update of a member whose key is current has nothing to do with starting it.
+    if is_new || !is_member || !mandate::has_joined(dir) {
+        let when = if replaces && !is_new { "If the daemon is stopped," } else { "Then" };
+        text += &format!("\n{when} run: {}", start_command(dir, bundle.get(CONFIG).is_none()));
+    }
+    report(context, &text, &json)
 }
 
 /// Like [`files_of_host`], for an operator who does not repeat the flags of the first installation.

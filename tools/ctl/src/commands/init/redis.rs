@@ -126,14 +126,27 @@ pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exi
     };
     let text = format!(
         "{written}\n{steps}\n\nFor applications:\n  URL             {url}\n  CA certificate  {}\n  \
-         Sentinels       {}\n  Master name     {master_name}\n{password}\nTry it with: redis-cli -u URL --cacert {}\n\
-         Every host serves all keys. To fail over, give clients the Sentinels and the master name, with the same password and TLS.",
+         Sentinels       {}\n  Master name     {master_name}\n{password}\nTry it with: redis-cli -u URL --cacert {}{}",
         ca_cert.as_deref().unwrap_or("that of your certificate's issuer"),
         sentinels.join(","),
         ca_cert.as_deref().map_or("CA_FILE".to_owned(), |path| shell_word(path).to_string()),
+        if hosts.len() > 1 { failover_advice(asked) } else { String::new() },
     );
     json.redis = Some(RedisJson { url, ca_cert, sentinels, master_name: master_name.to_owned() });
     report(context, &text, &json)
+}
+
+/// The ways for clients to reach another host, the quickest first. Each line begins with a line break.
+fn failover_advice(asked: &Init) -> String {
+    let quickest = if asked.tls_name.is_empty() {
+        "use one DNS name for all hosts in the URL. On each host, run: haystackctl certificate --tls-name NAME"
+    } else {
+        "the name in the URL must lead to all hosts."
+    };
+    format!(
+        "\nEvery host serves all keys. For the quickest failover, {quickest}\n\
+         Sentinel fails over more slowly. It needs the Sentinels and the master name, with the same password and TLS."
+    )
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -11,13 +11,13 @@ use haystack_wire::message::directory::{FOUNDERS_LIMIT, Standing};
 
 use super::bundle::{Bundle, authority_in, installed_configs};
 use super::files::{self, ADMIN_KEY, BOOTSTRAP, BUNDLE, CLUSTER_KEY, TLS, TLS_NAMES};
-use super::{mandate, report, site, statements};
+use super::{mandate, report, statements};
 use crate::cli::{self, Options};
 use crate::commands::addresses::Names;
 use crate::commands::status;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::instances::{self, CONFIG_DIR, Config, MEMBERS};
+use crate::instances::{self, Config, MEMBERS};
 use crate::{clock, state_dir};
 
 /// A daemon that does not answer this soon is starting or stopped, and the known members stay.
@@ -75,18 +75,9 @@ pub(crate) fn bundle(asked: &cli::Bundle, context: &Context) -> Result<Exit, Fai
     installed_configs(dir)?;
     let _lock = files::lock(dir)?;
     prepare_bundle(dir)?;
-    let (bundle, notes) = Bundle::of_host(dir)?;
-    notes.iter().for_each(|note| say(note));
-    files::replace(dir, BUNDLE, &bundle.to_text())?;
+    files::replace(dir, BUNDLE, &Bundle::of_host(dir)?.to_text())?;
     let (text, json) = files::written(dir, [BUNDLE]);
-    report(
-        context,
-        &format!(
-            "{text}\nCopy it to the new host, and run there: {}",
-            site::install_command(bundle.configs())
-        ),
-        &json,
-    )
+    report(context, &text, &json)
 }
 
 /// Runs the steps that the bundle depends on.
@@ -183,7 +174,7 @@ fn existing_bundle(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Fa
     if !files::is_taken(dir, BUNDLE) || files::configs_in(dir).is_empty() {
         return Ok(());
     }
-    update(dir, BUNDLE, &Bundle::of_host(dir)?.0.to_text(), written)
+    update(dir, BUNDLE, &Bundle::of_host(dir)?.to_text(), written)
 }
 
 /// Call this before changing a file that the daemons read.
@@ -197,7 +188,7 @@ pub(super) fn reload(dir: &Path) -> Result<(), Failure> {
     if !marker.exists() {
         return Ok(());
     }
-    if dir == Path::new(CONFIG_DIR) && Path::new("/run/systemd/system").exists() {
+    if instances::is_read_by_service(dir) {
         // This leaves stopped units alone, and restarts none that can reload (systemctl(1)).
         let words = ["try-reload-or-restart", "haystackd.service", "haystackd@*.service"];
         if !Command::new("systemctl").args(words).status().is_ok_and(|status| status.success()) {

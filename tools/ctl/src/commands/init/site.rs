@@ -114,7 +114,7 @@ pub(super) fn without_own_metrics(config: &str) -> Option<String> {
 /// Whether `install` has no reason to warn that an existing config differs from the `wanted` one. A host keeps its zone,
 /// and an operator who passes a setting means to edit the existing config.
 pub(super) fn is_expected(site: &Site, existing: &str, wanted: &str) -> bool {
-    let without_zone = |text: &str| statements::without(&presets::without_overridden(text), &["zone"]).0;
+    let without_zone = |text: &str| statements::without(&presets::without_overridden(text), &["zone"]);
     site.zone.is_some() || site.metrics.is_some() || without_zone(existing) == without_zone(wanted)
 }
 

@@ -6,36 +6,36 @@ pub(super) const FOUNDERS_COMMENT: &str =
     "# Initial members that bootstrap the cluster. The list must be identical on all of them.";
 pub(super) const SEEDS_COMMENT: &str = "# Members of the existing cluster to join.";
 
-/// A config without the statements that set these keys, and the keys that it had.
-pub(super) fn without<'a>(config: &str, keys: &[&'a str]) -> (String, Vec<&'a str>) {
-    replacing(config, keys, "")
+/// A config without the statements that set these keys.
+pub(super) fn without(config: &str, keys: &[&str]) -> String {
+    replacing(config, keys, "").0
 }
 
 /// A config in which `key` has this value, given as TOML. An existing statement keeps its place.
 pub(super) fn with(config: &str, key: &str, value: &str) -> String {
     let statement = format!("{key} = {value}\n");
-    let (text, replaced) = replacing(config, &[key], &statement);
-    if replaced.is_empty() { text + &statement } else { text }
+    let (text, has_replaced) = replacing(config, &[key], &statement);
+    if has_replaced { text } else { text + &statement }
 }
 
-fn replacing<'a>(config: &str, keys: &[&'a str], replacement: &str) -> (String, Vec<&'a str>) {
+/// The edited config, and whether it had one of the keys.
+fn replacing(config: &str, keys: &[&str], replacement: &str) -> (String, bool) {
     let mut text = String::new();
-    let mut omitted = Vec::new();
+    let mut has_replaced = false;
     let mut statement = String::new();
     for line in config.lines() {
         statement.extend([line, "\n"]);
         // A list may span several lines.
         let Ok(table) = statement.parse::<toml::Table>() else { continue };
-        match keys.iter().find(|key| table.contains_key(**key)) {
-            Some(key) => {
-                omitted.push(*key);
-                text += replacement;
-            }
-            None => text += &statement,
+        if keys.iter().any(|key| table.contains_key(*key)) {
+            has_replaced = true;
+            text += replacement;
+        } else {
+            text += &statement;
         }
         statement.clear();
     }
-    (text + &statement, omitted)
+    (text + &statement, has_replaced)
 }
 
 /// The statement that sets `key` to a list of addresses.
@@ -46,7 +46,7 @@ pub(super) fn list(key: &str, addresses: &[String]) -> String {
 
 /// A config that names these members under `key`, and no others.
 pub(super) fn with_members(config: &str, key: &str, members: &[String]) -> String {
-    let (text, _) = without(config, &Config::MEMBER_KEYS);
+    let text = without(config, &Config::MEMBER_KEYS);
     let is_kept = |line: &&str| ![FOUNDERS_COMMENT, SEEDS_COMMENT].contains(line);
     let rest: String = text.lines().filter(is_kept).flat_map(|line| [line, "\n"]).collect();
     let comment = if key == "founders" { FOUNDERS_COMMENT } else { SEEDS_COMMENT };

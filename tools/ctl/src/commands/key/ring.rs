@@ -72,9 +72,10 @@ pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result
     }
     super::print_keys(after.iter().map(|(_, id)| *id), changed, context)?;
     if !context.json {
-        say(
-            "run `systemctl reload haystackd` to apply this. Finish this step on all hosts before starting the next",
-        );
+        say(match step {
+            Step::Add | Step::Use => "every daemon must be reloaded with this change before the next step",
+            Step::Remove => "the old key works until every daemon is reloaded with this change",
+        });
     }
     Ok(Exit::Done)
 }

@@ -87,11 +87,30 @@ impl Logins {
         }
     }
 
-    /// Says how many connections the revocation of these passwords is going to close.
-    pub(super) fn describe(&self, user: &User, hashes: &[&String]) -> String {
+    /// Says how many connections the revocation of these passwords is going to close, if it may close any.
+    pub(super) fn describe(&self, user: &User, hashes: &[&String]) -> Option<String> {
         let total = hashes.iter().map(|hash| self.of(user, hash)).sum();
         let verb = if total == 1 { "uses" } else { "use" };
         let what = if hashes.len() == 1 { "the password that is" } else { "the passwords that are" };
-        format!("{} still {verb} {what} being revoked{}", count(total, "connection"), self.caveat())
+        (total > 0 || !self.is_complete()).then(|| {
+            format!("{} still {verb} {what} being revoked{}", count(total, "connection"), self.caveat())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revocation_mentions_connections_only_if_it_may_close_some() {
+        let user = User { name: "web".to_owned(), hashes: vec!["H1".into(), "H2".into()], ..User::default() };
+        let mut logins = Logins::default();
+        logins.add("web H2 3");
+        let describe = |logins: &Logins, index: usize| logins.describe(&user, &[&user.hashes[index]]);
+        assert_eq!(describe(&logins, 0), None);
+        assert!(describe(&logins, 1).unwrap().starts_with("3 connections still use"));
+        logins.uncounted.push("n3".to_owned());
+        assert!(describe(&logins, 0).unwrap().ends_with("not counting those to n3"));
     }
 }

@@ -1,6 +1,7 @@
 //! Replaces the certificate authority, and updates hosts from a newer bundle.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 
 use super::Hosts;
 
@@ -47,6 +48,50 @@ fn a_client_that_trusts_both_authorities_accepts_every_host_at_every_step() {
             assert!(!all.contains(old[name].lines().nth_back(2).unwrap()), "{dir} has the old {name}");
         }
     }
+}
+
+#[test]
+fn each_step_after_a_leak_prints_only_its_result_and_the_next_step() {
+    const IDENTITY_OF_MEMBER: &[u8] =
+        include_bytes!("../../../../../daemon/core/tests/golden/format-1-level-8/life");
+    let hosts = two_hosts();
+    // Without systemd, the commands cannot reload the daemons.
+    let lines = |args: &str| {
+        let (status, out, error) = hosts.run(args);
+        assert_eq!(status, 0, "{args}: {error}");
+        Vec::from_iter((out + &error).lines().filter(|line| !line.contains("SIGHUP")).map(str::to_owned))
+    };
+    let update = format!("{UPDATE} --dir b");
+    assert!(lines(&update)[1].starts_with("If the daemon is stopped"), "the host has yet to join");
+    fs::create_dir(hosts.0.path().join("b/state")).unwrap();
+    fs::write(hosts.0.path().join("b/state/life"), IDENTITY_OF_MEMBER).unwrap();
+    hosts.write("leaked.key", &hosts.read("a/cluster.key"));
+    hosts.write("fresh.key", &hosts.run("key new").1);
+    for key in ["leaked.key", "fresh.key"] {
+        fs::set_permissions(hosts.0.path().join(key), fs::Permissions::from_mode(0o600)).unwrap();
+    }
+    for (step, next) in [
+        ("key add fresh.key --ring a/cluster.key", "before the next step"),
+        ("key use fresh.key --ring a/cluster.key", "before the next step"),
+        ("key remove leaked.key --ring a/cluster.key", "the old key works until"),
+        ("authority add --dir a", "haystackctl authority use"),
+        ("authority use --dir a", "haystackctl authority retire"),
+        ("authority retire --dir a", "every application the new ca.crt"),
+    ] {
+        let said = lines(step);
+        assert!(said.len() == 2 && said[1].contains(next), "{step}: {said:?}");
+        assert_eq!(lines("bundle --dir a"), ["wrote cluster.bundle in a"]);
+        let said = lines(&update);
+        assert!(
+            said.len() == 1 && said[0].contains("the former files are in b/replaced/"),
+            "{step}: {said:?}"
+        );
+    }
+
+    // The daemon of a member that has missed a rotation may be stopped.
+    hosts.write("a/cluster.key", &hosts.run("key new").1);
+    hosts.succeeds("bundle --dir a");
+    assert!(lines(&format!("{update} --keep-data"))[1].starts_with("If the daemon is stopped"));
 }
 
 #[test]
