@@ -23,6 +23,15 @@
 //! authentication scheme. It cannot force a downgrade: the authenticated HELLO and WELCOME carry both version ranges,
 //! and only the highest common version is accepted ([`Versions::agree`]).
 //!
+//! # Identifiers
+//!
+//! | Identifier | Definition | Bytes |
+//! |---|---|---|
+//! | node id | Random. A client, or a daemon in memory mode, gets a new id at each start. A durable daemon keeps its id, which ends with the text "disk" | 16 |
+//! | link end | A node id and a *boot* number (u64). A durable daemon increases its boot number at each start. Other processes use 0 | 24 |
+//! | network id | The first half of the SHA-256 of the cluster name | 16 |
+//! | connection id | Random, with the lowest bit 0. Each end chooses one in the handshake, and its peer addresses datagrams to that id | 8 |
+//!
 //! # Version 1
 //!
 //! | short | | long | |
@@ -39,12 +48,22 @@
 //! | | | 92- | parameters |
 //! | | | end | CRC-32 or tag |
 //!
+//! | Kind of long datagram | Name | Required parameters |
+//! |---|---|---|
+//! | 1 | HELLO | versions, random |
+//! | 2 | RETRY | cookie |
+//! | 3 | WELCOME | versions, random |
+//! | 4 | CONFIRM, which is never sent, and dropped on receipt | |
+//! | 5, 6 | RESET, VERNEG | |
+//! | 7 | GOSSIP | message |
+//!
 //! Flags: `80` long, `40` fixed, `20` sealed, `10` key phase, `08` immediate-ack (short only). The other bits are sent
 //! as 0 and ignored on receipt, but the CRC or tag covers them too.
 //!
 //! The CRC and tag also cover data that is not transmitted: see [`crate::seal`]. A parameter is a u16 type, a u16
 //! length and a value. Types with bit `8000` are critical: a receiver that does not know one drops the datagram. Types
 //! `2a00`-`2aff` are reserved as GREASE. HELLO is padded with one, so every handshake exercises skipping unknown types.
+//! A parameter occurs at most once, and `datagram/parameters.rs` lists the types.
 //!
 //! Packet numbers stay below 2^62. The flag for the key phase is reserved, and a datagram that sets it is dropped. The
 //! rights bits of a role are 1 for read, 2 for write and 4 for administer.

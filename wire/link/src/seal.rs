@@ -15,6 +15,12 @@
 //! A nonce is a zero u32, followed by the packet number or counter as a u64. The associated data of a long datagram always
 //! ends with 24 bytes for the receiver's link end, which are zeros unless the kind binds it. The frames or parameters are
 //! encrypted, and the header is not.
+//!
+//! RETRY, WELCOME and CONFIRM *bind* the receiver's link end, so no other process accepts them. HELLO binds nothing,
+//! because its sender may not know the receiver.
+//!
+//! A process chooses its *process random* at startup. Whenever its counter reaches a multiple of
+//! [`PACKETS_PER_KEY_MAX`], it adds 1 to that random, as a wrapping u128, and derives its key again.
 
 mod cookie;
 mod long;

@@ -11,6 +11,11 @@
 //! A replica that missed the change keeps sending heartbeats in the old view, and its peers reply with the new one. A
 //! leader elected by such stragglers finds the stop-sign in the log that it adopts, so it serves neither writes nor
 //! reads.
+//!
+//! When a replica enters a view, it checks that its log matches the entries decided in earlier views. After a mismatch,
+//! it drops its undecided entries and waits for a Sync. Until the Sync, it may vote but not lead.
+//!
+//! Durable nodes that depart keep their IDs until the directory has recorded the next view, in case Begun is lost.
 
 use std::time::Duration;
 

@@ -2,6 +2,15 @@
 //!
 //! Every format version uses this frame, so the CRC can be checked first. A flipped bit in the version number is
 //! therefore reported as damage, and not mistaken for a newer release.
+//!
+//! | Offset | Field |
+//! |---|---|
+//! | 0 | Magic: `haystack-mani-1\n`, `haystack-stmp-1\n` or `haystack-ckpt-1\n` |
+//! | 16 | Length of the body, u32 |
+//! | 20 | Body |
+//! | 20 + length | CRC-32 of everything before, u32 |
+//!
+//! A frame is at most 16 MiB, excluding its checksum.
 
 use byteorder::{BigEndian, ByteOrder as _};
 use bytes::{BufMut as _, Bytes};

@@ -3,6 +3,17 @@
 //! A disk writes each sector atomically, but may write the sectors of a batch in any order. Every sector, even a blank
 //! one, therefore has its own checksum. This distinguishes a torn write from damage: only a torn batch contains a valid
 //! sector with older contents.
+//!
+//! | Offset | Field of a 512-byte sector |
+//! |---|---|
+//! | 0 | CRC-32 of the segment's number u64, the sector's offset in it u64, and bytes 4 to 511 |
+//! | 4 | The extent's salt, u64 |
+//! | 12 | The batch's number, u64 |
+//! | 20 | u32: the length of the batch's payload. Bit 31 is set if the batch begins a transaction, and bit 30 if it ends one |
+//! | 24 | The next 488 bytes of the payload, then zeros |
+//!
+//! A new segment is filled with *blank* sectors, which are zero apart from a valid CRC. A reused segment keeps its old
+//! sectors.
 
 use byteorder::{BigEndian, ByteOrder as _};
 use bytes::{BufMut as _, Bytes};

@@ -3,6 +3,15 @@
 //! No search can prove that there is no cluster: it may be cut off, or have another key by now. So a host whose files say
 //! that its cluster may exist never begins a bootstrap, unless an operator orders one.
 //!
+//! All initial members obey the strongest of their mandates, which this table lists last:
+//!
+//! | Mandate | Source | What the initial members do |
+//! |---|---|---|
+//! | Follow | `bootstrap = "follow"` | They wait for an existing cluster |
+//! | Presumed | `bootstrap = "auto"` | They bootstrap unless they find a cluster, or hear from a daemon with a different cluster key |
+//! | Ordered | `found --abandon-old-data`, or a fork | They bootstrap, and keep the old cluster's users and settings |
+//! | Restore | `bootstrap = "restore"` | They do the same, but refuse ordinary requests until a backup is restored |
+//!
 //! `init` leaves a mandate only on its own host. The mandate is withdrawn once that host is a member: by the daemon if it
 //! may write there, and otherwise by `refresh`. A host that is installed from a bundle follows, unless `install`
 //! finds that host's unused mandate.
