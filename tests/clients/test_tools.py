@@ -1,4 +1,4 @@
-"""redis-cli, redis-benchmark, the Node.js libraries, and the examples in the README."""
+"""redis-cli, redis-benchmark, the Node.js libraries, and the examples in the README and the tutorial."""
 
 import csv
 import os
@@ -71,11 +71,9 @@ RUNNERS = {
 
 
 def run_example(language, port, **options):
-    section = (HERE / "../../README.md").read_text().split("\n## Redis clients\n")[1].split("\n## ")[0]
-    examples = dict(re.findall(r"```(\w+)\n(.*?)```", section, re.DOTALL))
-    assert examples.keys() == RUNNERS.keys()
-    assert "6379" in examples[language]
-    example = examples[language].replace("6379", str(port))
+    pages = "".join((HERE / "../.." / page).read_text() for page in ("README.md", "docs/tutorial.md"))
+    blocks = re.findall(rf"^```{language}\n(.*?)^```", pages, re.DOTALL | re.MULTILINE)
+    [example] = [block.replace("6379", str(port)) for block in blocks if "6379" in block]
     return run(*RUNNERS[language][0], example, cwd=Path(os.environ["NODE_PATH"]).parent, **options)
 
 

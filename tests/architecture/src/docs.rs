@@ -1,4 +1,5 @@
-//! Links and citations must name files and headings that exist, and the manual must stay short enough to read.
+//! Links and citations must name files and headings that exist, and the README and the manual must stay short enough to
+//! read.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,9 @@ use crate::workspace::root;
 const MANUAL_PREFIXES: [&str; 2] = ["docs/", "usr/share/doc/stormy-haystack/"];
 
 /// The most words that the manual's written pages may have together, counted as by `wc -w`.
-const WORDS_MAX: usize = 48_000;
+const WORDS_MAX: usize = 46_000;
+/// The most words that the README may have, counted in the same way.
+const README_WORDS_MAX: usize = 900;
 /// The pages that `tools/references` generates, which do not count.
 const GENERATED: [&str; 5] = ["cli.md", "config.md", "json.md", "metrics.md", "redis-commands.md"];
 
@@ -166,9 +169,19 @@ fn the_manual_stays_within_its_word_limit() {
 }
 
 #[test]
+fn the_readme_stays_within_its_word_limit() {
+    let words = fs::read_to_string(root().join("README.md")).unwrap().split_whitespace().count();
+    assert!(
+        words <= README_WORDS_MAX,
+        "the README has {words} words, over its limit of {README_WORDS_MAX}: move what a new user does not need in \
+         the first five minutes to the manual"
+    );
+}
+
+#[test]
 fn missing_files_and_headings_are_detected() {
     let readme = root().join("README.md");
-    assert!(resolves(&readme, "#client-example"));
+    assert!(resolves(&readme, "#install-a-node"));
     assert!(!resolves(&readme, "#no-such-heading"));
     assert!(!resolves(&readme, "no-such-page.md"));
 }

@@ -2,7 +2,7 @@
 //!
 //! Lines in `sh` fences run in order against a local cluster like that of `tools/dev`, on free ports. Lines in `console`
 //! fences cannot run here, so only their programs and flags are checked. `tests/systemd/guide` runs those of the
-//! operations guide, and `tests/clients` runs the README's examples for Redis clients.
+//! operations guide, `tests/clients` the examples for Redis clients, and `tests/scripts/main-job` the README's failover.
 
 use std::fs;
 use std::path::Path;
