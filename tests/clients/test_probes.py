@@ -16,7 +16,7 @@ PROBES = """
     client capa redirect; client tracking on; client maint_notifications on moving-endpoint-type none; client info;
     config get timeout; config get replica-read-only; config get notify-keyspace-events; config set save 60;
     info replication; info server; command; command docs; module list; function list; ft._list; debug help;
-    memory doctor; commandlog len slow; latency latest; script exists 0; get __Booksleeve_TieBreak; lcs; fcall
+    memory doctor; commandlog len slow; latency latest; script exists 0; get __Booksleeve_TieBreak; fcall
 """
 
 
@@ -38,7 +38,7 @@ def test_a_refused_request_raises_an_alert_unless_it_is_a_probe(tmp_path):
         assert alerting_refusals(cluster) == 0
         assert "request was refused" not in cluster.logs[0].read_text()
 
-        assert [code(it) for it in connection.ask(["lcs app/k app/l", "dump app/k", "bgsave"])] == ["ERR"] * 3
+        assert [code(it) for it in connection.ask(["swapdb 0 1", "dump app/k", "bgsave"])] == ["ERR"] * 3
         assert alerting_refusals(cluster) == 3
 
 

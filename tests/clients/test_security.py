@@ -45,6 +45,21 @@ def test_users_file_from_another_system(tmp_path, user, encoding, newline):
     assert user("list") == "web read,write a/"
 
 
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_redis_py_parses_the_descriptions_of_users(tmp_path, user, protocol):
+    token = user("add default --rights read,write,admin")
+    user("add web --rights read --db 5 --prefix a/ --prefix b/")
+    with Cluster(tmp_path, nodes=1, resp_users="users") as cluster:
+        client = redis.Redis(HOST, cluster.ports[0], password=token, protocol=protocol, decode_responses=True)
+        assert client.acl_users() == ["default", "web"]
+        assert client.acl_list()[0] == "user default on ~* &* alldbs +@all"
+        web = client.acl_getuser("web")
+        assert (web["enabled"], web["passwords"], web["databases"]) == (True, [], "db=5")
+        assert (web["keys"], web["channels"]) == (["%R~a/*", "%R~b/*"], ["&a/*", "&b/*"])
+        assert web["categories"] == ["+@all", "-@write"] and "-flushall" in web["commands"]
+        assert client.acl_getuser("nobody") is None
+
+
 def test_rights_and_prefixes(tmp_path, user):
     grants = {"default": "", "web": "--rights read,write,admin --prefix web/", "reader": "--rights read"}
     tokens = {name: user(f"add {name} {flags}") for name, flags in grants.items()}

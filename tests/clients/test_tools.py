@@ -25,7 +25,7 @@ def test_cli_commands(cluster):
     first, second, _ = cluster.ports
     assert cli(first, "mset", "a", "1", "b", "two words") == "OK"
     assert cli(second, "mget", "a", "b") == "1\ntwo words"
-    assert "unknown command" in cli(first, "-e", "lcs", "a", "b", status=1)
+    assert "unknown command" in cli(first, "-e", "json.get", "a", status=1)
     assert '"proto" => (integer) 3' in cli(first, "-3", "--no-raw", "hello")
     assert cli(first, "-3", "--no-raw", "get", "absent") == "(nil)"
     assert cli(first, input="multi\nincr a\ndel b\nexec\n").split() == ["OK", "QUEUED", "QUEUED", "2", "1"]

@@ -52,6 +52,10 @@ levels! {
         NodeReports,
         /// `CONFIG SET` of `timeout` and `tcp-keepalive`, which an older daemon would ignore.
         IdleSettings,
+        /// The filter `MAXAGE` of `CLIENT KILL` and `CLIENT LIST`, which an older daemon would not answer.
+        AgeFilter,
+        /// `Query::IdleTime`.
+        IdleTimes,
         /// The refusals and responses that `Outcome::without_reasons` replaces. Only the ends of the link must support it.
         Reasons,
         /// Renames that copy nothing: `Base::Adopted` and `Patch::source`.

@@ -17,6 +17,7 @@ mod sort;
 mod sorted_set;
 pub(crate) mod stream;
 mod string;
+mod subsequence;
 #[cfg(test)]
 mod tests;
 
@@ -36,5 +37,6 @@ pub(crate) static FAMILIES: &[&[Definition]] = &[
     sorted_set::COMMANDS,
     stream::COMMANDS,
     string::COMMANDS,
+    subsequence::COMMANDS,
     &[publish("publish", TopicKind::Channel), publish("spublish", TopicKind::Shard)],
 ];

@@ -354,7 +354,11 @@ impl Scope {
 
     fn may_list(&self, listing: &Listing) -> bool {
         let Grant { rights, databases, prefixes } = &self.grant;
-        rights.read && databases.contains(listing.database) && listing.prefixes == *prefixes
+        let is_granted = match listing.idle_name() {
+            Some(name) => self.check_key(listing.database, name).is_ok(),
+            None => databases.contains(listing.database) && listing.prefixes == *prefixes,
+        };
+        rights.read && is_granted
     }
 
     /// The limits of the script's lane.

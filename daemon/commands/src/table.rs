@@ -240,7 +240,6 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ),
     (MODULES, "bf. cf. cms. ft. graph. json. tdigest. topk. ts."),
     ("functions", "fcall fcall_ro"),
-    ("LCS", "lcs"),
 ];
 
 /// Redis's administrative commands, by what replaces them.

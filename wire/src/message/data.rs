@@ -461,6 +461,9 @@ pub enum Query {
         /// How long the leader may hold the request.
         wait_ms: u32,
     },
+    /// Asks for how long a key has been unused, which does not count as a use. The answer is an estimate, so the leader does
+    /// not confirm that it leads. Answered by [`Response::IdleTime`]. It needs feature level 9.
+    IdleTime(Bytes),
     /// Counts a partition's keys. Answered by [`Response::Count`].
     Count {
         /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
@@ -621,6 +624,8 @@ pub enum Response {
     },
     /// The token of a [tracker](super::tracking).
     Tracker(u64),
+    /// The seconds since a key's last use, or 0 if it is absent. `None` if no cache rule covers its name.
+    IdleTime(Option<u64>),
     /// Whether bulk work is making progress in the partition.
     Progress(bool),
     /// A latch on [scopes](super::scope) has lasted since this log position.

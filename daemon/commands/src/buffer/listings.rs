@@ -1,6 +1,8 @@
 //! `KEYS`, `SCAN`, `DBSIZE` and the flushes in scripts and transactions (daemon/resp/src/execution/optimistic/lister.rs).
 //!
 //! A listing is missed and read like a key. The write buffer then corrects it for its own writes.
+//!
+//! `OBJECT IDLETIME` is a listing of one key, since its answer is no part of the key's state either.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,6 +44,8 @@ pub enum Listed {
     },
     /// The result of `DBSIZE`.
     Count(i64),
+    /// The result of `OBJECT IDLETIME`.
+    IdleSeconds(u64),
     /// An error that Redis has too.
     Error(String),
     /// An exceeded limit.
@@ -83,6 +87,19 @@ impl Listings {
 }
 
 impl Listing {
+    /// The listing for `OBJECT IDLETIME`.
+    pub(crate) fn of_idle_time(database: Database, name: &Bytes) -> Self {
+        Self { words: vec!["object".into(), "idletime".into(), name.clone()], database, prefixes: Vec::new() }
+    }
+
+    /// The key's name, if this is such a listing. It then needs the right to that key, instead of prefixes.
+    pub fn idle_name(&self) -> Option<&Bytes> {
+        match &self.words[..] {
+            [command, verb, name] if command == "object" && verb == "idletime" => Some(name),
+            _ => None,
+        }
+    }
+
     /// The value of an option of `SCAN`.
     fn option(&self, name: &[u8]) -> Option<&Bytes> {
         let (options, _) = self.words.get(2..)?.as_chunks();
@@ -103,7 +120,7 @@ impl Listing {
 }
 
 impl WriteBuffer {
-    /// Runs `KEYS`, `SCAN` or `DBSIZE`.
+    /// Runs `KEYS`, `SCAN`, `DBSIZE` or `OBJECT IDLETIME`.
     pub(crate) fn list(&mut self, listing: &Listing) -> Result<Reply, Reply> {
         let Some(listed) = self.listings.results.get(listing).cloned() else {
             self.misses.list(listing.clone());
@@ -112,6 +129,12 @@ impl WriteBuffer {
         match &*listed {
             Listed::Error(text) => Err(Reply::error(text.clone())),
             Listed::Refused(error) => Err(error.clone().into()),
+            Listed::IdleSeconds(seconds) => {
+                // The leader has not heard of the uses in this buffer yet.
+                let key = listing.idle_name().map(|name| listing.database.key(name));
+                let is_used = key.is_some_and(|key| self.is_written(&key) || self.uses.keys.contains(&key));
+                Ok(Reply::count(if is_used { 0 } else { *seconds }))
+            }
             Listed::Count(count) => {
                 let (created, deleted) = self.changed_names(listing, None)?;
                 Ok(Reply::Integer((count + created.len() as i64 - deleted).max(0)))

@@ -6,7 +6,7 @@ use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::Type;
 use haystack_wire::unlisted_variant;
 
-use crate::buffer::{Entry, WriteBuffer};
+use crate::buffer::{Entry, Listing, WriteBuffer};
 use crate::context::integer;
 use crate::event_classes::{GENERIC, NEW};
 use crate::family::Access::{Read, ReadWrite, Write};
@@ -147,11 +147,14 @@ fn object(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     match (&*lowercase(&request.words[1]), &request.words[2..]) {
         (b"encoding", [_]) => Ok(entry().map_or(Reply::Nil, |entry| Reply::bulk(encoding(entry)))),
         (b"refcount", [_]) => Ok(entry().map_or(Reply::Nil, |_| Reply::Integer(1))),
-        (b"freq" | b"idletime", _) => {
-            Err(Limit::Subcommand
-                .error("ERR stormy-haystack keeps no idle time or frequency for each key; `haystackctl top` shows the hottest"))
+        (b"idletime", [_]) if entry().is_none() => Ok(Reply::Nil),
+        (b"idletime", [name]) => buffer.list(&Listing::of_idle_time(request.context.database, name)),
+        (b"freq", _) => Err(Limit::Subcommand.error(
+            "ERR stormy-haystack keeps no frequency for each key; `haystackctl top` shows the hottest",
+        )),
+        (name @ (b"encoding" | b"idletime" | b"refcount"), _) => {
+            Err(wrong_arity(&format!("object|{}", echoed(name))))
         }
-        (name @ (b"encoding" | b"refcount"), _) => Err(wrong_arity(&format!("object|{}", echoed(name)))),
-        _ => Err(unknown_subcommand(&request.words, "ENCODING or REFCOUNT")),
+        _ => Err(unknown_subcommand(&request.words, "ENCODING, IDLETIME or REFCOUNT")),
     }
 }

@@ -181,7 +181,7 @@ impl Check<'_> {
         match query {
             Query::Read { keys } | Query::Observe { keys } => self.keys(keys.iter().map(|it| &it.key))?,
             Query::Wait { keys, .. } => self.keys(keys.iter().map(|it| &it.key))?,
-            Query::AwaitRelease { key, .. } => self.key(key)?,
+            Query::AwaitRelease { key, .. } | Query::IdleTime(key) => self.key(key)?,
             Query::List { prefix, .. }
             | Query::ListTyped { prefix, .. }
             | Query::ListFlushable { prefix, .. } => {

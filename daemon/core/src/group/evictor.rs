@@ -15,9 +15,11 @@ use std::sync::Arc;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::message::data::Call;
+use haystack_wire::message::client::Refusal;
+use haystack_wire::message::data::{Call, Response};
 use haystack_wire::rng::Rng;
 
+use super::context::Context;
 use super::{Group, Machine};
 use crate::mutation::mutate;
 use crate::store::{Limits, Recency, Rows, Rulebook, Store};
@@ -41,6 +43,16 @@ struct Eviction {
 /// The leader's recent evictions, in log order.
 #[derive(Debug, Default)]
 pub(super) struct Evictor(VecDeque<Eviction>);
+
+/// The leader's answer to `Query::IdleTime`.
+pub(super) fn idle_time(cx: &mut Context<'_>, key: &[u8]) -> Result<Response, Refusal> {
+    let Machine::Data(store) = &mut cx.replica.machine else { return Err(Refusal::NotReady) };
+    let rows = store.rows_mut();
+    rows.check_owned(key)?;
+    // The time of an idle partition stands still until something advances it.
+    rows.advance_recency(cx.now, true);
+    Ok(Response::IdleTime(rows.idle_time(key).map(|time| time.as_secs())))
+}
 
 impl Group {
     /// The store's rows, for their local state.

@@ -24,6 +24,7 @@ use haystack_wire::time::earliest;
 
 use super::blocked::Blocked;
 use super::context::Context;
+use super::evictor::idle_time;
 use super::guards::Guards;
 use super::latches::{Attempt, Latches, Work, Writer, resubmit};
 use super::lock_queues::LockQueues;
@@ -249,6 +250,10 @@ impl Requests {
                     Watch { slots, pattern, from: Some(from), wait_ms, is_whole: true },
                 );
             }
+            Ok(Query::IdleTime(key)) => match idle_time(cx, &key) {
+                Ok(response) => cx.reply(reply_to, id, response.into()),
+                Err(refusal) => return cx.refuse(reply_to, id, refusal),
+            },
             Ok(Query::Owner(asked)) => match cx.replica.store().and_then(|it| it.transaction_owner(asked)) {
                 Some(ownership) => cx.reply(reply_to, id, Response::Owner(asked, ownership).into()),
                 None => return cx.refuse(reply_to, id, Refusal::NotReady),

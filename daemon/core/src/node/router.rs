@@ -88,6 +88,7 @@ impl Latencies {
                 | Response::Fetched { .. }
                 | Response::Observed { .. }
                 | Response::Count(_)
+                | Response::IdleTime(_)
                 | Response::Tracker(_)
                 | Response::Progress(_)
                 | Response::Held(_)

@@ -1,5 +1,6 @@
 //! The commands that inspect or configure a daemon. `INFO` and `CONFIG` report on all parts of a gateway.
 
+mod acl;
 mod announcements;
 mod catalog;
 mod cluster_wide;
@@ -9,8 +10,9 @@ mod latency;
 mod policy;
 mod settings;
 
+pub(super) use self::acl::acl;
 pub(super) use self::announcements::Announcement;
-pub(super) use self::catalog::{acl, command, function, module};
+pub(super) use self::catalog::{command, function, module};
 pub(super) use self::cluster_wide::{ThisDaemon, sees_clients, survey_for};
 pub(super) use self::command_log::as_slow_log;
 pub(super) use self::info::{info, last_save, needs_census, role, upstream};

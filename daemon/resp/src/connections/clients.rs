@@ -144,6 +144,8 @@ pub(super) enum Filter {
     Local(Option<SocketAddr>),
     User(Bytes),
     IsSubscriber(bool),
+    /// The connections that are at least this many seconds old.
+    Age(u64),
 }
 
 impl Filter {
@@ -158,6 +160,11 @@ impl Filter {
             (b"id", _) => Self::ids(std::slice::from_ref(value))?,
             (b"addr", _) => Self::Remote(address()),
             (b"laddr", _) => Self::Local(address()),
+            (b"maxage", _) => match integer(value) {
+                Ok(seconds @ 1..) => Self::Age(seconds.cast_unsigned()),
+                Ok(_) => return Err(Reply::error("ERR maxage should be greater than 0")),
+                Err(_) => return Err(Reply::error("ERR maxage is not an integer or out of range")),
+            },
             (b"user", _) => Self::User(value.clone()),
             (b"type", kind @ (b"normal" | b"pubsub")) => Self::IsSubscriber(kind == b"pubsub"),
             (b"type", b"master" | b"replica" | b"slave") => Self::Ids(BTreeSet::new()),
@@ -166,13 +173,14 @@ impl Filter {
         })
     }
 
-    pub(super) fn matches(&self, client: &Client) -> bool {
+    pub(super) fn matches(&self, now: Instant, client: &Client) -> bool {
         match self {
             Self::Ids(ids) => ids.contains(&client.number),
             Self::Remote(addr) => Some(client.addresses.1) == *addr,
             Self::Local(addr) => Some(client.addresses.0) == *addr,
             Self::User(name) => client.profile.read().user == *name,
             Self::IsSubscriber(wanted) => client.is_subscriber() == *wanted,
+            Self::Age(seconds) => now.saturating_since(client.opened).as_secs() >= *seconds,
         }
     }
 }
@@ -203,6 +211,7 @@ impl Clients {
     /// The connections that a command may see, and that match all filters.
     pub(super) fn matching(
         &self,
+        now: Instant,
         command: &RedisCommand,
         filters: &[Filter],
     ) -> impl Iterator<Item = Arc<Client>> {
@@ -210,19 +219,20 @@ impl Clients {
         let clients: Vec<_> = self.registry.read().range(first..).map(|(_, it)| Arc::clone(it)).collect();
         clients.into_iter().filter(move |client| {
             command.owner.as_ref().is_none_or(|owner| client.profile.read().user == *owner)
-                && filters.iter().all(|filter| filter.matches(client))
+                && filters.iter().all(|filter| filter.matches(now, client))
         })
     }
 
     /// Asks the gateways to close connections, and returns their number.
     pub(super) fn kill(
         &mut self,
+        now: Instant,
         command: &RedisCommand,
         filters: &[Filter],
         skips_caller: bool,
         effects: &mut Effects,
     ) -> usize {
-        for client in Vec::from_iter(self.matching(command, filters)) {
+        for client in Vec::from_iter(self.matching(now, command, filters)) {
             if Some(client.number) != command.caller {
                 self.interrupts.extend(effects.kill(&client));
             } else if !skips_caller {

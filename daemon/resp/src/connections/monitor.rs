@@ -38,7 +38,7 @@ pub(super) struct Monitor {
 
 /// A monitor sees the keys, values and addresses of all users.
 pub(super) fn check_monitor(user: &User) -> Result<(), Reply> {
-    user.check_right(user.rights.admin && user.reads_all(), "monitor")
+    user.check_right(user.sees_other_users(), "monitor")
 }
 
 impl Monitors {

@@ -23,6 +23,7 @@ mod effort;
 mod evaluation;
 mod following;
 mod footprints;
+mod idle_time;
 mod inputs;
 mod latch;
 mod lister;

@@ -99,6 +99,16 @@ impl ReadTable {
         shard.0[bucket][way].read(now).map(|read| read.age)
     }
 
+    /// If a read without a slot may have been forgotten, the age that it has at least. Only a full bucket forgets a read,
+    /// and it keeps the later ones.
+    pub(super) fn forgotten_age(&self, now: u32, hash: u32) -> Option<u32> {
+        let shard = self.shards.get(hash as usize % SHARDS)?;
+        let oldest_if_full = |bucket: usize| {
+            shard.0[bucket].iter().try_fold(0, |oldest, slot| Some(slot.read(now)?.age.max(oldest)))
+        };
+        shard.buckets(hash).into_iter().filter_map(oldest_if_full).min()
+    }
+
     /// Notes a read in a cache of `keys` keys, unless a later one is known. Returns the age of the previous read.
     pub(super) fn note(&mut self, now: u32, read: LastRead, keys: u64) -> Option<u32> {
         if self.shards.is_empty() {
@@ -225,6 +235,19 @@ mod tests {
                 hashes.iter().rev().take(keys as usize / 2).all(|hash| table.age(50_000, *hash).is_some())
             );
         }
+    }
+
+    #[test]
+    fn a_forgotten_read_never_seems_older_than_it_is() {
+        const READS: u32 = 20_000;
+        let (table, hashes) = filled(READS, 100);
+        let forgotten =
+            Vec::from_iter((0..).zip(hashes).filter(|(_, hash)| table.age(READS, *hash).is_none()));
+        assert!(forgotten.len() > 10_000);
+        for (at, hash) in forgotten {
+            assert!(table.forgotten_age(READS, hash).is_some_and(|age| age <= READS - at), "read {at}");
+        }
+        assert_eq!(filled(10, 100).0.forgotten_age(10, 1), None);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
@@ -81,6 +82,15 @@ impl Recency {
         let since_write = self.timeline.age(self.now, written);
         let since_read = self.table.age(self.now as u32, hash_of(key));
         since_read.map_or_else(|| as_unread(since_write), |age| since_write.min(age.into()))
+    }
+
+    /// For how long such a key is known to have been unused. Unlike its [age](Self::age), this has no weight and no guess.
+    pub(crate) fn idle_time(&self, key: &[u8], written: LogIndex) -> Duration {
+        let now = self.now as u32;
+        let hash = hash_of(key);
+        let since_read = self.table.age(now, hash).or_else(|| self.table.forgotten_age(now, hash));
+        let since_write = u32::try_from(self.timeline.known_age(self.now, written)).unwrap_or(u32::MAX);
+        TICK * since_write.min(since_read.unwrap_or(u32::MAX))
     }
 
     /// Orders numbered candidates, each given with its last write, and returns them with their ages.

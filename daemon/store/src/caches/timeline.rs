@@ -53,6 +53,13 @@ impl Timeline {
         now.abs_diff(*tick) + unknown as u64
     }
 
+    /// Like [`Self::age`], but without a guess: an entry before the first point is only known to be as old as that.
+    pub(super) fn known_age(&self, now: i64, entry: LogIndex) -> u64 {
+        self.points
+            .get(self.points.partition_point(|it| it.index <= entry))
+            .map_or(0, |it| now.abs_diff(it.tick))
+    }
+
     pub(super) fn milestones(&self, now: i64) -> Vec<Milestone> {
         let age = |point: &Point| u32::try_from(now - point.tick).unwrap_or(u32::MAX);
         self.points

@@ -1,6 +1,7 @@
 //! Tells the evictable part of a partition from the protected one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use haystack_instrument::mutation::mutated;
 use haystack_wire::Instant;
@@ -124,6 +125,14 @@ impl Rows {
             recency.note(key);
             self.stats.cache_uses += 1;
         }
+    }
+
+    /// For how long a key had been unused at the last [`Self::advance_recency`], or zero if it is absent. `None` if its
+    /// reads are not noted.
+    pub fn idle_time(&self, key: &[u8]) -> Option<Duration> {
+        let Caches { rulebook, recency, .. } = self.caches.as_deref()?;
+        rulebook.rules().position(key)?;
+        Some(self.records().get(key).map_or(Duration::ZERO, |it| recency.idle_time(key, it.version.index)))
     }
 
     /// The memory of the table of reads, which the memory limit does not count.

@@ -50,7 +50,7 @@ impl Kind {
     pub const fn of(bytes: &[u8]) -> Self {
         match bytes {
             [16..32 | 64, ..] => Self::Call,
-            [32..64 | 65..=68, ..] => Self::Query,
+            [32..64 | 65..=68 | 75, ..] => Self::Query,
             _ => Self::Command,
         }
     }
@@ -230,6 +230,7 @@ tagged!(Query {
     66 => Owner(id: Plain),
     67 => AwaitRelease { key: KEY, wait_ms: Amount },
     68 => WatchWhole { slots: Plain, history: Plain, pattern: Plain, from: Plain, wait_ms: Amount, typed: Flag },
+    75 => IdleTime(key: KEY),
 });
 
 tagged!(Response {
@@ -255,6 +256,7 @@ tagged!(Response {
     20 => Held(since: Plain),
     21 => Ended,
     22 => Owner(id: Plain, ownership: Plain),
+    75 => IdleTime(seconds: Maybe(Amount)),
 });
 
 tagged!(Test {

@@ -55,6 +55,7 @@ const FLAT: &str = "\
 /// The commands that are linear in Redis too, at least in the length of their replies.
 const LINEAR: &str = "\
     copy h new; get v; getdel v; getex v; getset v 1; delifeq v 1; haystack.token v 1; bitcount v; bitpos zeros 1; bitop not new v;
+    lcs v n;
     hgetall h; hkeys h; hvals h; lrem l 0 #; smembers s; sunion s few; zunion 2 z zfew; xpending x g idle 5000 - + 3 a;
     geosearch geo fromlonlat 0 0 byradius inf m count 3";
 

@@ -31,6 +31,17 @@ fn a_command_that_lacks_memory_stops_before_it_reads_the_rows() {
 }
 
 #[test]
+fn the_table_of_a_subsequence_counts_as_memory_and_as_work() {
+    let mut server = filled(0);
+    server.ask("setrange a 1999 x");
+    assert_eq!(server.ask("lcs a a len"), Reply::Integer(2000));
+    let (replies, _) = server.run(&vec!["lcs a a len".to_owned(); 100]);
+    assert_matches!(replies[..], [Reply::Integer(2000), .., Reply::Refused(_)]);
+    server.meter = Meter::new(100 << 10);
+    assert_matches!(server.ask("lcs a a len"), Reply::Refused(_));
+}
+
+#[test]
 fn memory_that_a_command_frees_serves_the_next() {
     let mut server = filled(500);
     server.meter = Meter::new(200 << 10);

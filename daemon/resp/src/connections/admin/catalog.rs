@@ -1,4 +1,4 @@
-//! The commands that list what a daemon has: `COMMAND`, `ACL`, `FUNCTION` and `MODULE`.
+//! The commands that list what a daemon has: `COMMAND`, `FUNCTION` and `MODULE`.
 
 use bytes::Bytes;
 use haystack_commands::context::pattern_too_long;
@@ -6,8 +6,6 @@ use haystack_commands::glob;
 use haystack_commands::limits::PATTERN_BYTES_MAX;
 use haystack_commands::protocol::{Limit, OK, Reply, SYNTAX, lowercase, unknown_subcommand};
 use haystack_commands::table::{COMMANDS, Command, command_names};
-
-use crate::connections::clients::{User, Users};
 
 fn filtered_names(filter: &[u8], argument: &[u8]) -> Result<Reply, Reply> {
     match &*lowercase(filter) {
@@ -50,22 +48,6 @@ pub(crate) fn command(words: &[Bytes]) -> Result<Reply, Reply> {
         }
         _ => return Err(unknown_subcommand(words, "COUNT, GETKEYS, INFO or LIST")),
     })
-}
-
-/// On a port without `users`, the caller is the only user.
-pub(crate) fn acl(caller: &User, users: Option<&Users>, words: &[Bytes]) -> Result<Reply, Reply> {
-    let name = |user: &User| Reply::bulk(user.name.clone());
-    match (&*lowercase(&words[1]), &words[2..]) {
-        (b"whoami", _) => Ok(name(caller)),
-        (b"users", []) => {
-            caller.check_right(caller.rights.admin && caller.reads_all(), "acl|users")?;
-            Ok(Reply::Array(match users {
-                Some(users) => users.iter().map(|(_, user)| name(user)).collect(),
-                None => vec![name(caller)],
-            }))
-        }
-        _ => Err(unknown_subcommand(words, "USERS or WHOAMI; manage users with `haystackctl user`")),
-    }
 }
 
 /// No function can be loaded, so there is none to list or to flush.

@@ -12,6 +12,7 @@ use haystack_commands::protocol::{
 };
 use haystack_commands::table::Local;
 use haystack_wire::Instant;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::inspection::{RedisCommand, Share, SlowCommand};
 
 use super::settings::{Setting, config};
@@ -23,7 +24,7 @@ use crate::connections::shared::Shared;
 use crate::connections::statistics::anonymize;
 use crate::execution::survey::{SURVEY_BYTES_MAX, Total};
 
-/// `CLIENT KILL` has six filters, and each costs a pass over all connections.
+/// `CLIENT KILL` has six filters besides `MAXAGE`, and each costs a pass over all connections.
 const FILTERS_MAX: usize = 6;
 const SLOW_LOG_HELP: [&str; 9] = [
     "SLOWLOG <subcommand> [<arg> ...]. Subcommands are:",
@@ -105,19 +106,33 @@ impl Task {
         }
     }
 
+    /// Refuses a task that some daemon might not understand.
+    fn check_level(&self, level: Level) -> Result<(), Reply> {
+        let (Self::List(filters) | Self::Kill { filters, .. }) = self else { return Ok(()) };
+        if filters.iter().any(|it| matches!(it, Filter::Age(_))) && !level.has(Feature::AgeFilter) {
+            return Err(Limit::Subcommand.error("ERR MAXAGE works once the cluster's upgrade is finalized"));
+        }
+        Ok(())
+    }
+
     fn parse_kill(arguments: &[Bytes]) -> Result<Self, Reply> {
         let (pairs, rest) = arguments.as_chunks();
         let mut filters = Vec::new();
         let mut skips_caller = true;
-        if !rest.is_empty() || pairs.len() > FILTERS_MAX {
+        let mut age = None;
+        let counted = pairs.iter().filter(|[name, _]| !name.eq_ignore_ascii_case(b"maxage"));
+        if !rest.is_empty() || counted.count() > FILTERS_MAX {
             return Err(SYNTAX);
         }
         for [name, value] in pairs {
             match (&*lowercase(name), &*lowercase(value)) {
                 (b"skipme", answer @ (b"yes" | b"no")) => skips_caller = answer == b"yes",
+                // As in Redis, the last one applies.
+                (b"maxage", _) => age = Some(Filter::parse(name, value)?),
                 _ => filters.push(Filter::parse(name, value)?),
             }
         }
+        filters.extend(age);
         Ok(Self::Kill { filters, skips_caller })
     }
 }
@@ -148,20 +163,20 @@ impl<'a> ThisDaemon<'a> {
         let count = match task {
             Task::List(filters) => {
                 let mut lines = String::new();
-                let last = self.clients.matching(command, filters).find(|client| {
+                let last = self.clients.matching(self.now, command, filters).find(|client| {
                     lines += &client.line(self.now);
                     lines.len() >= page_bytes
                 });
                 return Share { lines: lines.into(), next: last.map(|it| it.id.0), ..Share::default() };
             }
             Task::Kill { filters, skips_caller } => {
-                self.clients.kill(command, filters, *skips_caller, effects)
+                self.clients.kill(self.now, command, filters, *skips_caller, effects)
             }
             Task::KillAddress(filter) => {
-                self.clients.kill(command, std::slice::from_ref(filter), false, effects)
+                self.clients.kill(self.now, command, std::slice::from_ref(filter), false, effects)
             }
             Task::Unblock(id, reply) => {
-                let client = self.clients.matching(command, &[]).find(|it| it.number == *id);
+                let client = self.clients.matching(self.now, command, &[]).find(|it| it.number == *id);
                 let client = client.filter(|it| it.is_blocked.load(Relaxed));
                 self.clients.interrupts.extend(client.and_then(|it| effects.unblock(&it, reply.clone())));
                 effects.count
@@ -247,14 +262,14 @@ impl<'a> ThisDaemon<'a> {
 
 /// Whether a command kills clients by an address that this daemon has. Loopback and NAT repeat addresses on other hosts,
 /// whose clients must then stay.
-fn has_address(clients: &Clients, command: &RedisCommand) -> bool {
+fn has_address(now: Instant, clients: &Clients, command: &RedisCommand) -> bool {
     let filters = match Task::parse(&command.words) {
         Ok(Some(Task::Kill { filters, .. })) => filters,
         Ok(Some(Task::KillAddress(filter))) => vec![filter],
         _ => return false,
     };
     filters.iter().any(|filter| matches!(filter, Filter::Remote(_) | Filter::Local(_)))
-        && clients.matching(command, &filters).next().is_some()
+        && clients.matching(now, command, &filters).next().is_some()
 }
 
 /// Checks a command's arguments and the user's rights, if it is a command for all daemons.
@@ -262,7 +277,7 @@ fn cluster_command(session: &Session, words: &[Bytes]) -> Result<Option<RedisCom
     // A Sentinel client needs no user for the other subcommands.
     let Some(task) = Task::parse(words)? else { return Ok(None) };
     let user = session.user()?;
-    let is_admin_of_all = user.rights.admin && user.reads_all();
+    let is_admin_of_all = user.sees_other_users();
     let (sees_all, is_change) = match task {
         Task::List(_) => (is_admin_of_all, false),
         // Entries hold values, so such a user gets an empty log.
@@ -301,11 +316,35 @@ pub(crate) fn survey_for(
         return Ok(None);
     }
     let has_others = || !shared.cluster.surveyed_nodes(&shared.backend).is_empty();
-    let is_wider = |command: &RedisCommand| has_others() && !has_address(&shared.clients, command);
+    let is_wider =
+        |command: &RedisCommand| has_others() && !has_address(shared.now, &shared.clients, command);
     let command = cluster_command(session, words)?.filter(is_wider);
+    if command.is_some()
+        && let Some(task) = Task::parse(words)?
+    {
+        task.check_level(*shared.backend.level.read())?;
+    }
     if command.is_some() && local == Local::Config {
         // Nothing changes elsewhere unless all pairs are valid.
         config(session, shared, words)?;
     }
     Ok(command)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_filter_by_age_waits_for_the_upgrade() {
+        let works = |line: &'static str, level| {
+            let words = Vec::from_iter(line.split(' ').map(Bytes::from));
+            Task::parse(&words).unwrap().unwrap().check_level(level).is_ok()
+        };
+        let before = Feature::AgeFilter.level().previous();
+        for line in ["client kill type normal maxage 1", "client list maxage 1"] {
+            assert!(works(line, Level::LATEST) && !works(line, before), "{line}");
+        }
+        assert!(works("client kill type normal", before));
+    }
 }

@@ -108,14 +108,23 @@ impl User {
         if has_right { Ok(()) } else { Err(Reply::error(refusal())) }
     }
 
-    /// Checks a command that affects the users of all databases. A user of some databases has `admin` only to flush those.
+    /// Whether the user may affect the users of all databases. A user of some databases has `admin` only to flush those.
+    pub(crate) fn is_cluster_admin(&self) -> bool {
+        self.rights.admin && self.databases == Databases::ALL
+    }
+
     pub(crate) fn check_cluster_admin(&self, command: &str) -> Result<(), Reply> {
-        self.check_right(self.rights.admin && self.databases == Databases::ALL, command)
+        self.check_right(self.is_cluster_admin(), command)
     }
 
     /// Whether the user may read all keys, and so may learn how many there are and how they are used.
     pub(crate) fn reads_all(&self) -> bool {
         self.rights.read && !self.is_confined()
+    }
+
+    /// Whether the user may learn about other users, their connections and their commands.
+    pub(crate) fn sees_other_users(&self) -> bool {
+        self.rights.admin && self.reads_all()
     }
 
     pub(crate) fn check_key(&self, context: Context, name: &[u8]) -> Result<(), Reply> {

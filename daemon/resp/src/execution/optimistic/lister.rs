@@ -11,6 +11,7 @@ use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Reply, SYNTAX, lowercase};
 use haystack_wire::message::caches::Scope;
 
+use super::idle_time::read_idle_time;
 use crate::execution::backend::{Backend, Failure};
 use crate::execution::cursors::Cursors;
 use crate::execution::keyspace::Keyspace;
@@ -91,6 +92,9 @@ impl Lister {
     }
 
     async fn read(&self, io: &Io, listing: &Listing) -> Result<Listed, Failure> {
+        if let Some(name) = listing.idle_name() {
+            return read_idle_time(io, listing.database.key(name)).await;
+        }
         let mut walk = match walk(listing, &self.cursors, self.may_have_unacked) {
             Ok(walk) => walk.with_bytes_max(self.bytes_max),
             Err(error) => return listed(&error),

@@ -246,6 +246,10 @@ impl Txn {
         cx: &Context<'_>,
         listings: &BTreeSet<Listing>,
     ) -> Result<bool, Failure> {
+        // An idle time is an estimate, which no latch could keep valid.
+        if listings.iter().all(|listing| listing.idle_name().is_some()) {
+            return Ok(false);
+        }
         // Below this level, a leader may not know of scopes.
         if !cx.backend.level.read().has(Feature::Scopes) || self.units[0].bulk().is_some_and(|it| it.is_walk)
         {

@@ -48,6 +48,15 @@ fn slow_log_of_any_daemon_has_the_script_of_a_pipeline() {
 }
 
 #[test]
+fn clients_of_other_daemons_are_killed_by_their_age() {
+    let store = Store::start(&[]);
+    let [mut admin, others @ ..] = connect_all(&store);
+    poll("old connections", || (count_clients(&mut admin, "MAXAGE 1") == 3).then_some(()));
+    assert_eq!(admin.pipeline("CLIENT KILL MAXAGE 100000; CLIENT KILL TYPE normal MAXAGE 1"), ":0; :2");
+    assert!(others.into_iter().all(|mut redis| redis.next().is_none()));
+}
+
+#[test]
 fn client_commands_reach_other_daemons_and_skip_a_frozen_one() {
     let store = Store::start(&[]);
     let [mut admin, mut worker, mut other] = connect_all(&store);

@@ -5,8 +5,10 @@
 
 mod collections;
 mod counters;
+mod inspection;
 mod long_strings;
 mod pubsub;
+mod subsequences;
 mod valkey;
 mod watches;
 

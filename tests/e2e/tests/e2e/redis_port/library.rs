@@ -30,8 +30,8 @@ fn redis_rs_works_over_resp2_and_resp3() {
         keys.sort();
         assert_eq!(keys, ["a", "b", "c"]);
         assert_eq!((redis.pfadd("h", &[1, 2, 1]), redis.pfcount("h")), (Ok(true), Ok(2)));
-        let refusal = redis::cmd("LCS").arg(&["a", "b"]).exec(&mut redis).unwrap_err().to_string();
-        assert!(refusal.contains("does not support LCS"), "{refusal}");
+        let refusal = redis::cmd("JSON.GET").arg("a").exec(&mut redis).unwrap_err().to_string();
+        assert!(refusal.contains("does not support modules"), "{refusal}");
     }
 }
 

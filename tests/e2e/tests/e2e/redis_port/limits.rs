@@ -26,7 +26,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("elements", "srandmember set -3000000"),
     ("elements", "srandmember large -1000"),
     ("reserved_key", "set {haystack.db01.fa}k 1"),
-    ("unsupported", "lcs k set"),
+    ("unsupported", "dump k"),
     ("unsupported", "randomkey"),
     ("subcommand", "object freq set"),
 ];

@@ -51,6 +51,7 @@ const ROWS: &str = "\
     GETRANGE v 1 #
     SUBSTR v 1 #
     STRLEN v
+    LCS short short IDX
     SETBIT v # 1; SETBIT v # 0
     GETBIT v #
     BITFIELD v INCRBY u8 # 1

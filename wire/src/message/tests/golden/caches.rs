@@ -13,6 +13,16 @@ pub(super) fn rules() -> CacheRules {
     CacheRules::new(vec!["15".parse().unwrap(), "0:p=volatile-lru".parse().unwrap()]).unwrap()
 }
 
+#[test]
+fn idle_time_query_and_its_response_match_golden_bytes() {
+    use crate::message::data::{Kind, Query, Response};
+
+    let query = Query::IdleTime(text("k"));
+    assert_eq!(Kind::of(&encode_whole(&query)), Kind::Query);
+    check(&[(query, "4b 01 'k'")]);
+    check(&[(Response::IdleTime(None), "4b 00"), (Response::IdleTime(Some(9)), "4b 01 09")]);
+}
+
 pub(super) fn peers() -> Vec<(PeerMessage, String)> {
     let report = CacheReport {
         evictable: 1,

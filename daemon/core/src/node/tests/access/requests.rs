@@ -118,6 +118,7 @@ fn samples(key: &Bytes, partition: &Partition, session: SessionId) -> Samples {
         command(&Query::Read { keys: wanted() }),
         command(&Query::Observe { keys: wanted() }),
         command(&Query::AwaitRelease { key: key(), wait_ms: 0 }),
+        command(&Query::IdleTime(key())),
         command(&Query::Wait { keys: vec![AwaitedKey { key: key(), seen: None }], wait_ms: 0 }),
         command(&Query::List { slots, prefix: key(), after: None, limit: 1000, values: true }),
         command(&Query::ListTyped { slots, prefix: key(), after: None, limit: 1000, values: true }),

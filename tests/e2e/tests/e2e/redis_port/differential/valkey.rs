@@ -12,7 +12,7 @@ const METERS_PER_DEGREE: f64 = 111_000.0;
 /// The choices that a seed draws for each placeholder. Members share them, so that many distances are equal.
 const CHOICES: usize = 120;
 
-fn start() -> Pair {
+pub(super) fn start() -> Pair {
     let program = std::env::var_os("HAYSTACK_VALKEY_9").expect("HAYSTACK_VALKEY_9 must name a valkey-server");
     let mut pair = Pair::with(|addr| {
         let mut server = haystack_e2e::process::command(program);
@@ -25,7 +25,7 @@ fn start() -> Pair {
 
 /// Replies to `GEO` commands stay as they are, unless Lua has converted their coordinates: Valkey does not always print
 /// the shortest digits of such a number.
-fn normalize(command: &Words, frame: &mut Frame) {
+pub(super) fn normalize(command: &Words, frame: &mut Frame) {
     // Valkey has removed the name from the errors of scripts.
     frame.line = frame.line.replace("calling Redis command", "calling command");
     frame.items.iter_mut().for_each(|item| normalize(command, item));

@@ -7,6 +7,7 @@
 //! storage, key and redelivery of `haystackctl init`, or none of those with `HAYSTACK_IN_MEMORY=1`. The suite
 //! `simulations` runs both.
 
+mod acl;
 mod backlogs;
 mod bad_input;
 mod batching;
@@ -28,6 +29,7 @@ mod full;
 mod grants;
 mod groups;
 mod idle;
+mod idle_times;
 mod inspection;
 mod limits;
 mod listings;
@@ -42,6 +44,7 @@ mod searches;
 mod shared_connections;
 mod store;
 mod streams_and_bits;
+mod subsequences;
 mod threads;
 mod tickets;
 mod transactions;

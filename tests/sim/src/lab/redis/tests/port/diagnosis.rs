@@ -2,6 +2,7 @@
 
 use super::databases::start_with_users;
 use super::*;
+use crate::scenario::SECONDS;
 
 /// Returns `INFO all` once every partition has answered it in time.
 fn fresh_info(store: &Store, redis: &mut Raw) -> String {
@@ -134,4 +135,24 @@ fn user_with_prefixes_learns_nothing_of_other_users() {
     assert!(!web.pipeline("CLIENT LIST").contains("user=root"));
     assert_eq!(web.pipeline("CLIENT KILL USER root"), ":0");
     assert!(root.pipeline("CLIENT LIST").contains("user=web"));
+}
+
+#[test]
+fn maxage_kills_the_old_clients_of_all_threads_that_match_the_other_filters() {
+    let store = Settings { threads: 3, ..Settings::single(1) }.start();
+    let mut old = [0, 1, 2].map(|thread| store.on_thread(thread));
+    let mut subscriber = store.on_thread(2);
+    run(&mut subscriber, "SUBSCRIBE news");
+    store.pass(4 * SECONDS);
+    let mut young = store.on_thread(1);
+    check(&mut young, "PING", "+PONG");
+    let [admin, others @ ..] = &mut old;
+    check(admin, "CLIENT KILL MAXAGE 60", ":0");
+    assert_eq!(ask(admin, "CLIENT LIST MAXAGE 3").matches("laddr=").count(), 4);
+    check(admin, "CLIENT KILL MAXAGE 60 TYPE pubsub MAXAGE 3", ":1");
+    assert!(subscriber.next().is_none());
+    check(admin, "CLIENT KILL USER default MAXAGE 3", ":2");
+    assert!(others.iter_mut().all(|redis| redis.next().is_none()));
+    check(admin, "CLIENT KILL MAXAGE 3 SKIPME no", ":1");
+    check(&mut young, "PING", "+PONG");
 }

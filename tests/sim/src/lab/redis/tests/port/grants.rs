@@ -14,6 +14,7 @@ const ON_KEYS: &str = "\
     get @v; mget @v @v; strlen @v; getrange @v 0 -1; substr @v 0 -1; getex @v ex 9000; getbit @v 1; bitcount @v; bitpos @v 1;
     bitfield_ro @v get u8 0; bitfield @v set u8 0 1; setbit @v 1 1; setrange @v 0 a; append @v a; bitop or @d @v @v; getset @v a;
     set @v a get; setex @v 9000 a; psetex @v 9000000 a; setnx @d a; mset @v a @v a; msetnx @d a @d a; msetex 2 @v a @v a ex 9000;
+    lcs @v @v; object idletime @none;
     haystack.token @v a; delifeq @v a; getdel @v; incr @n; incrby @n 1; decr @n; decrby @n 1; incrbyfloat @n 1;
     exists @v @h; touch @v @h; type @h; memory usage @h; object encoding @h; ttl @h; pttl @h; expiretime @h; pexpiretime @h;
     expire @h 9000; pexpire @h 9000000; expireat @h 99999999999; pexpireat @h 99999999999999; persist @h; copy @h @d replace;
@@ -44,6 +45,7 @@ const ON_KEYS: &str = "\
 /// The calls that name no key, or name one elsewhere. They may succeed.
 const OTHERS: &str = "\
     keys *; scan 0 count 1000; randomkey; dbsize; info everything; slowlog get 128; commandlog get 128 slow; client list; monitor;
+    acl list; acl getuser root;
     acl users; script show HASH; pubsub channels; pubsub numsub __keyspace@3__:v; latency histogram; config get *; cluster keyslot v;
     haystack.resolve 1; copy own:v v db 0 replace; copy own:v own:v db 3 replace; move own:n 3; publish __keyspace@3__:v del;
     spublish c m; flushdb; flushall; echo a; ping; time; lastsave; role; wait 0 0; waitaof 0 0 0; unwatch; asking; readonly;

@@ -9,6 +9,8 @@ const SETUP: &str = "CONFIG SET slowlog-log-slower-than 0; CLIENT SETNAME tool; 
 
 /// Requests, and a part of their replies. `#` stands for the hash of the loaded script.
 const ANSWERED: &[(&str, &str)] = &[
+    ("ACL GETUSER default", "$4 keys $2 ~*"),
+    ("ACL LIST", "user default on nopass"),
     ("ACL USERS", "*1 $7 default"),
     ("ACL WHOAMI", "$7 default"),
     ("CLIENT GETNAME", "$4 tool"),
@@ -55,7 +57,7 @@ const ANSWERED: &[(&str, &str)] = &[
 const TRULY_EMPTY: &str =
     "COMMAND LIST FILTERBY MODULE json; FUNCTION LIST; LATENCY HISTORY command; LATENCY LATEST; MODULE LIST";
 
-const REFUSED: &str = "ACL CAT; ACL DRYRUN default GET k; ACL GENPASS; ACL GETUSER default; ACL LIST; ACL LOG; \
+const REFUSED: &str = "ACL CAT; ACL DRYRUN default GET k; ACL GENPASS; ACL LOG; \
     CLUSTER INFO; CLUSTER LINKS; CLUSTER NODES; COMMAND DOCS; COMMAND DOCS get; COMMAND GETKEYSANDFLAGS GET k; \
     COMMAND LIST FILTERBY ACLCAT read; COMMANDLOG GET 1 large-reply; COMMANDLOG LEN large-request; DEBUG OBJECT k; \
     FUNCTION DUMP; FUNCTION STATS; INFO latencystats; INFO tls; LATENCY DOCTOR; LATENCY GRAPH command; LOLWUT; \

@@ -156,5 +156,4 @@ fn omitted_features_are_named_in_their_errors() {
     let redis = &mut store.raw(0);
     check_refused(redis, "HEXPIRE h 1 FIELDS 1 a; HTTL h FIELDS 1 a", "does not support hash field expiry");
     check_refused(redis, "JSON.GET a; FT.SEARCH a b; MODULE LOAD a", "does not support modules");
-    check_refused(redis, "LCS a b", "does not support LCS");
 }

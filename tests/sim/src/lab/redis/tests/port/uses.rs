@@ -8,6 +8,7 @@ const KEYS: &str = "SET v 1; SET {v}2 1; PFADD p a; PFCOUNT p; HSET h f 1; RPUSH
 
 const LOOKS: &str = "\
     exists v; exists h {a} {b}; type v; type h; ttl v; pttl h; expiretime v; pexpiretime h; object encoding v;
+    object idletime v; object idletime h;
     object refcount h; memory usage v; memory usage z; scan 0 type hash; keys *; dbsize; randomkey";
 
 const READS: &str = "\
@@ -19,7 +20,7 @@ const READS: &str = "\
     zrangebyscore z 0 1; zrank z a; zrevrange z 0 1; zrevrangebylex z + -; zrevrangebyscore z 1 0; zrevrank z a; zscan z 0;
     zscore z a; zunion 1 z; xinfo stream x; xlen x; xpending x g; xrange x - +; xread streams x 0; xrevrange x + -;
     geodist z a a; geohash z a; geopos z a; georadius_ro z 0 0 1 m; georadiusbymember_ro z a 1 m;
-    geosearch z frommember a byradius 1 m";
+    geosearch z frommember a byradius 1 m; lcs {a} {b}";
 
 /// These count even under `CLIENT NO-TOUCH`. The writes leave the cached key as it is.
 const TOUCHES: &str = "\
