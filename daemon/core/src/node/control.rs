@@ -386,7 +386,7 @@ impl Control {
                     }
                 };
                 let text = format!(
-                    "at index {index}, the replica of group {group} on {} {problem}",
+                    "at index {index}, the replica of partition {group} on {} {problem}",
                     self.cluster.config().name
                 );
                 self.cluster.events().publish(now, ClusterEvent::Conflict(text));

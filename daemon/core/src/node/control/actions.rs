@@ -26,7 +26,7 @@ pub(super) fn describe(cluster: &Cluster, request: Request<'_>) -> Option<String
     Some(match request {
         Request::Admin(AdminRequest::Order { order, dry: false }) => of_order(cluster, order),
         Request::Admin(AdminRequest::AbandonOldData) => "found --abandon-old-data".to_owned(),
-        Request::Admin(AdminRequest::Recover { group, .. }) => format!("recover group {group}"),
+        Request::Admin(AdminRequest::Recover { group, .. }) => format!("recover partition {group}"),
         Request::Admin(AdminRequest::Resume) => "recover --not-promoted".to_owned(),
         Request::Admin(_) | Request::Maintain(_, Maintenance::NewHistory { .. }) => return None,
         Request::Maintain(_, Maintenance::RaiseLevel { level }) => {
@@ -78,7 +78,7 @@ fn of_order(cluster: &Cluster, order: &Order) -> String {
         Order::Rebalance => "rebalance".to_owned(),
         Order::Degree { degree } => format!("set replicas {degree}"),
         Order::Split { group } => format!("split partition {group}"),
-        Order::Lead { group, node } => format!("move the leader of group {group} to {}", name(node)),
+        Order::Lead { group, node } => format!("move the leader of partition {group} to {}", name(node)),
         Order::Abort { plan } => format!("abort plan {plan}"),
         Order::Set(settings) => of_settings(cluster.map().map(|map| &map.settings), settings),
         _ => unlisted_variant(),
