@@ -262,8 +262,9 @@ impl Run {
         let shares = self.attempt.shares.iter().map(|staging| staging.share).collect();
         let call = LargeCall::Decide { session, seq, ack_below, id: self.attempt.id?, shares };
         // Nothing holds a latch's scopes or the unlocked keys until the decision, so no backup may come before it.
-        let is_immediate = self.latch.is_some() || self.has_unlocked();
-        let options = CommitOptions { is_immediate, ..CommitOptions::default() };
+        let precedes_backups = self.latch.is_some() || self.has_unlocked();
+        let options =
+            CommitOptions { is_immediate: precedes_backups, precedes_backups, ..CommitOptions::default() };
         Some(Envelope::wrap(options, &call.to_command()))
     }
 

@@ -26,9 +26,11 @@ pub struct CommitOptions {
     /// Whether the call is refused as `Overloaded` instead of waiting for a lock or for another client's latch. A call
     /// that never waits cannot deadlock, so it may be sent out of slot order.
     ///
-    /// An `Execute` is declined instead, and also if a version that it tests has changed, or is about to. A `Decide`
-    /// aborts its commit instead of following a backup that may have begun after the commit's `Open`.
+    /// An `Execute` is declined instead, and also if a version that it tests has changed, or is about to.
     pub is_immediate: bool,
+    /// Whether an immediate `Decide` aborts its commit instead of following a backup that may have begun after the commit's
+    /// `Open`.
+    pub precedes_backups: bool,
     /// Whether the transaction takes elements out of a collection. It may then use up to half of a full node's overdraft, so
     /// that consumers can move or record what they take.
     pub is_draining: bool,
@@ -72,9 +74,10 @@ impl Guard {
 /// - an optional `latch` of 8 bytes, and the flags `is_merged`, `is_immediate` and `is_draining`;
 /// - unless `no_unacked` is empty, the byte 29 and that filter as 8 bytes, in which each key sets two bits, whose
 ///   positions are the lowest and the highest six bits of the key's XXH3-64;
+/// - the byte 28, if `precedes_backups` is set;
 /// - a `Prepare`, an `Execute` or an `ExecuteFor`, or from feature level 9 on a `Stage`. That enters the
 ///   [scopes](super::scope) of its `latch` without ending it, and is answered `Locked` instead of waiting. From that
-///   level on, it may also be a `Decide` with `is_immediate`.
+///   level on, it may also be a `Decide`, which alone has `precedes_backups`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The options for admitting the call.
@@ -88,14 +91,21 @@ impl Envelope {
     const TAG: u8 = 31;
     /// Another such tag. It precedes [`CommitOptions::no_unacked`], which is left out if it is empty.
     const FILTER_TAG: u8 = 29;
+    /// The tag of a call that never has an envelope. It stands for [`CommitOptions::precedes_backups`].
+    const BACKUPS_TAG: u8 = 28;
 
     /// Encodes everything before the call, and reserves room for the call.
     fn begin(guard: Option<&Guard>, options: CommitOptions, call_bytes: usize) -> Vec<u8> {
-        let CommitOptions { latch, is_merged, is_immediate, is_draining, no_unacked } = options;
+        let CommitOptions { latch, is_merged, is_immediate, precedes_backups, is_draining, no_unacked } =
+            options;
         let header = Header { latch, is_merged, is_immediate, is_draining };
         let filter_bytes = if no_unacked.is_empty() { 0 } else { 1 + size_of::<KeyFilter>() };
         let mut bytes = Vec::with_capacity(
-            1 + guard.map_or(0, Guard::encoded_len) + header.encoded_len() + filter_bytes + call_bytes,
+            1 + guard.map_or(0, Guard::encoded_len)
+                + header.encoded_len()
+                + filter_bytes
+                + usize::from(precedes_backups)
+                + call_bytes,
         );
         bytes.push(if guard.is_some() { Guard::TAG } else { Self::TAG });
         if let Some(guard) = guard {
@@ -106,6 +116,7 @@ impl Envelope {
             bytes.push(Self::FILTER_TAG);
             bytes.extend(no_unacked.0.to_be_bytes());
         }
+        bytes.extend(precedes_backups.then_some(Self::BACKUPS_TAG));
         bytes
     }
 
@@ -154,12 +165,18 @@ impl Envelope {
             }
             call => (KeyFilter::default(), call),
         };
-        let options = CommitOptions { latch, is_merged, is_immediate, is_draining, no_unacked };
-        let call = command.slice_ref(call);
-        let is_valid = Call::is_prepare(&call)
-            || Call::is_execute(&call)
-            || latch.is_some() && LargeCall::is_stage(&call)
-            || is_immediate && LargeCall::is_decision(&call);
+        let decision = call.strip_prefix(&[Self::BACKUPS_TAG]);
+        let precedes_backups = decision.is_some();
+        let options =
+            CommitOptions { latch, is_merged, is_immediate, precedes_backups, is_draining, no_unacked };
+        let call = command.slice_ref(decision.unwrap_or(call));
+        let is_valid = if precedes_backups {
+            is_immediate && LargeCall::is_decision(&call)
+        } else {
+            Call::is_prepare(&call)
+                || Call::is_execute(&call)
+                || latch.is_some() && LargeCall::is_stage(&call)
+        };
         is_valid.then_some(Self { options, call })
     }
 }

@@ -163,7 +163,7 @@ impl LargeCommits {
         if matches!(call, Some(LargeCall::Open { .. } | LargeCall::OpenAs { .. })) {
             self.unheld_from.get_or_insert_with(|| cx.replica.broadcast.len());
         }
-        let mut is_immediate = false;
+        let mut precedes_backups = false;
         if let Some(LargeCall::Decide { session, seq, id, .. }) = call {
             let commits = cx.replica.store().map(|store| store.large_commits());
             if let Some(at) = commits.and_then(|commits| commits.decided_at(id, session, seq)) {
@@ -178,13 +178,14 @@ impl LargeCommits {
             if cx.now < self.paused_until && self.recorded.contains_key(&id) {
                 return cx.refuse(reply_to, request, Refusal::Overloaded);
             }
-            is_immediate = Envelope::open(command).is_some_and(|envelope| envelope.options.is_immediate);
-            if is_immediate && let Err(refusal) = self.abort_if_overtaken(cx, id) {
+            precedes_backups =
+                Envelope::open(command).is_some_and(|envelope| envelope.options.precedes_backups);
+            if precedes_backups && let Err(refusal) = self.abort_if_overtaken(cx, id) {
                 return cx.refuse(reply_to, request, refusal);
             }
         }
         let handled = requests.on_command(cx, reply_to, request, command, || false);
-        if is_immediate {
+        if precedes_backups {
             self.decisions_end = cx.replica.broadcast.len();
         }
         if matches!(call, Some(LargeCall::Stage { parts, .. }) if parts.iter().any(|part| part.number < FIRST_PLAIN_PART))

@@ -29,6 +29,7 @@ const PLAIN: CommitOptions = CommitOptions {
     latch: None,
     is_merged: false,
     is_immediate: false,
+    precedes_backups: false,
     is_draining: false,
     no_unacked: KeyFilter(0),
 };

@@ -213,6 +213,7 @@ impl Txn {
                     .any(|op| self.inputs.is_drained_by(op) || self.inputs.is_of_groups(op)),
             no_unacked: self.assumed_no_unacked(),
             is_immediate: self.is_grouped && !mutated!(cx.backend, GroupedCommitWaits),
+            precedes_backups: false,
         };
         let Some(receipts) = receipts(&mut self.units, cx, &mut transaction) else {
             return Ok(self.abandon());

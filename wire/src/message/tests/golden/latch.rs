@@ -57,3 +57,20 @@ fn envelopes_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
     assert_eq!(Envelope::open(&bytes), Some(Envelope { options: plain, call: encoded }));
     assert_eq!((Kind::of(&bytes), read::<Call>(&bytes).ok()), (Kind::Call, None));
 }
+
+#[test]
+fn only_a_decision_precedes_backups() {
+    use crate::message::large::LargeCall;
+
+    let id = TransactionId { session: SESSION, seq: 7, primary: Slot(0x102) };
+    let call =
+        LargeCall::Decide { session: SESSION, seq: 8, ack_below: 1, id, shares: Vec::new() }.to_command();
+    let immediate = CommitOptions { is_immediate: true, ..CommitOptions::default() };
+    let options = CommitOptions { precedes_backups: true, ..immediate };
+    let bytes = Envelope::wrap(options, &call);
+    assert_eq!(bytes, [&unhex("1f 00 00 01 00 1c")[..], &call].concat());
+    assert_eq!(Envelope::open(&Envelope::wrap(immediate, &call)), None);
+    assert_eq!(Envelope::open(&bytes), Some(Envelope { options, call }));
+    let prepare = Call::Prepare { id, timeout_ms: 1000, growth: 0, keys: Vec::new() };
+    assert_eq!(Envelope::open(&Envelope::encode_call(options, &prepare)), None);
+}
