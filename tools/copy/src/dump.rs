@@ -4,14 +4,17 @@
 
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 
+use haystack_client::core::data::Request;
 use haystack_client::core::data::cursor::{After, Cursor};
-use haystack_client::{Entry, Error, ListOptions, PartitionMap, SlotRange, Version};
-use haystack_wire::database::Database;
+use haystack_client::{Connection, Entry, Error, ListOptions, PartitionMap, Refusal, SlotRange, Version};
+use haystack_wire::database::{Database, UNACKED_PREFIX};
+use haystack_wire::ids::Slot;
 use haystack_wire::internal::{is_listed, unacked_queue};
 use haystack_wire::level::Level;
 use haystack_wire::message::data::{Item, Listed, TypedEntry};
 use haystack_wire::unacked::unacked_prefix;
 
+use super::collections::ask;
 use super::collections::reader::ReadError;
 use super::lines::{self, DumpWriter, Naming, Record};
 use super::walk::{Page, Pages};
@@ -23,6 +26,7 @@ use crate::output;
 
 /// With a prefix, keys are collected up to this memory, so that their collections are read together.
 const PAGE_BYTES: usize = 256 << 10;
+const LACKS_UNACKED: &str = "it has all keys, but cannot read the popped elements that may await redelivery";
 
 /// Writes all keys and values.
 ///
@@ -49,6 +53,9 @@ pub fn dump(context: &Context) -> Result<Exit, Failure> {
     let seconds = (now() - start).as_secs_f64();
     let done = tally.text();
     match ended {
+        Ok(()) if let Some(denial) = denial_of_unacked(&mut connection) => Err(context
+            .failure(&denial, false)
+            .prefixed(&format!("the dump is NOT complete: {LACKS_UNACKED}"))),
         Ok(()) => {
             say(&format!("dumped {done} from {} partitions in {seconds:.2} s", tally.parts));
             Ok(Exit::Done)
@@ -62,6 +69,15 @@ pub fn dump(context: &Context) -> Result<Exit, Failure> {
                 .prefixed(&format!("the dump is NOT complete: it stopped {place}")))
         }
     }
+}
+
+/// A confined key's listing of all keys omits the deliveries without an error. Only a listing that names them is denied.
+fn denial_of_unacked(connection: &mut Connection) -> Option<Error> {
+    let mut cursor = Cursor::<After>::new(SlotRange { first: Slot(0), last: Slot(0) });
+    let query = cursor.take_due(&connection.map().ok()?)?.typed_query(UNACKED_PREFIX.into(), 1, false);
+    ask(connection, Request::Query(query))
+        .err()
+        .filter(|error| matches!(error, Error::Refused(Refusal::Denied(_))))
 }
 
 /// Like [`dump`], for the keys with a stored prefix.
@@ -82,13 +98,8 @@ pub fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
     };
     let unacked = list(&unacked_prefix(prefix)).filter(|entry| entry.as_ref().map_or(true, lacks));
     // A confined key may not list them. Even a queue that the dump lacks may have some, since an empty queue has no key.
-    let unacked = unacked.map(|entry| {
-        entry.map_err(|error| {
-            context
-                .client_failure(&error, false)
-                .prefixed("it has all keys, but cannot read the popped elements that may await redelivery")
-        })
-    });
+    let unacked = unacked
+        .map(|entry| entry.map_err(|error| context.client_failure(&error, false).prefixed(LACKS_UNACKED)));
     let keys = list(prefix).map(|entry| entry.map_err(|error| context.client_failure(&error, false)));
     let mut entries = keys.chain(unacked).peekable();
     let mut connection = context.open()?;

@@ -84,6 +84,17 @@ fn a_users_key_allows_every_operation_within_its_prefix_until_it_is_revoked() {
     client.put("other", "1").unwrap();
     assert_eq!(Vec::from_iter(client.list("").map(|entry| text(&entry.unwrap().key))), ["other"]);
 
+    // Popped jobs await redelivery in internal keys, which this key's dump would lack.
+    let key_file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&key_file, &key).unwrap();
+    let mut dump = ctl_command(&cluster.address("n1"), &["dump", "--key-file"]);
+    let output = feed(dump.arg(key_file.path()), b"");
+    assert!(
+        text(&output.stdout).contains("other") && text(&output.stderr).contains("NOT complete"),
+        "{output:?}"
+    );
+    assert_eq!(output.status.code(), Some(3));
+
     cluster.order(&["user", "revoke", "web", "--key"]);
     assert!(client.with_timeout(Duration::from_millis(200)).get("other").is_err());
     let new = key_of(&store, dir.path(), "web");
