@@ -263,13 +263,13 @@ impl<'a> ThisDaemon<'a> {
 /// Whether a command kills clients by an address that this daemon has. Loopback and NAT repeat addresses on other hosts,
 /// whose clients must then stay.
 fn has_address(now: Instant, clients: &Clients, command: &RedisCommand) -> bool {
-    let filters = match Task::parse(&command.words) {
+    let mut filters = match Task::parse(&command.words) {
         Ok(Some(Task::Kill { filters, .. })) => filters,
         Ok(Some(Task::KillAddress(filter))) => vec![filter],
         _ => return false,
     };
-    filters.iter().any(|filter| matches!(filter, Filter::Remote(_) | Filter::Local(_)))
-        && clients.matching(now, command, &filters).next().is_some()
+    filters.retain(|filter| matches!(filter, Filter::Remote(_) | Filter::Local(_)));
+    !filters.is_empty() && clients.matching(now, command, &filters).next().is_some()
 }
 
 /// Checks a command's arguments and the user's rights, if it is a command for all daemons.

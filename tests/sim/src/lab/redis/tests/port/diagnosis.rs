@@ -156,3 +156,13 @@ fn maxage_kills_the_old_clients_of_all_threads_that_match_the_other_filters() {
     check(admin, "CLIENT KILL MAXAGE 3 SKIPME no", ":1");
     check(&mut young, "PING", "+PONG");
 }
+
+#[test]
+fn a_kill_by_an_address_of_this_daemon_spares_other_hosts_whatever_its_other_filters() {
+    let store = Store::start();
+    let mut remote = store.raw(1);
+    check(&mut remote, "PING", "+PONG");
+    store.pass(4 * SECONDS);
+    check(&mut store.raw(0), "CLIENT KILL LADDR 127.0.0.1:6379 MAXAGE 3", ":0");
+    check(&mut remote, "PING", "+PONG");
+}
