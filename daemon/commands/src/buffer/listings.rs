@@ -66,9 +66,15 @@ impl Listings {
         if let Listed::Names(names) | Listed::Page { names, .. } = &listed {
             self.bytes += size_of_words(names);
         }
-        self.bytes +=
-            size_of::<(Listing, Listed)>() + size_of_words(&listing.words) + size_of_words(&listing.prefixes);
+        self.bytes += listing.bytes();
         self.results.insert(listing, Arc::new(listed));
+    }
+
+    /// Drops the idle times of the stored keys that have changed.
+    pub fn forget_idle_times(&mut self, has_changed: impl Fn(&[u8]) -> bool) {
+        let is_stale = |it: &Listing| it.idle_name().is_some_and(|name| has_changed(&it.database.key(name)));
+        self.bytes -=
+            self.results.extract_if(.., |it, _| is_stale(it)).map(|(it, _)| it.bytes()).sum::<usize>();
     }
 
     /// Whether no listing has been read.
@@ -87,6 +93,11 @@ impl Listings {
 }
 
 impl Listing {
+    /// The memory of a stored result, without its names.
+    fn bytes(&self) -> usize {
+        size_of::<(Self, Listed)>() + size_of_words(&self.words) + size_of_words(&self.prefixes)
+    }
+
     /// The listing for `OBJECT IDLETIME`.
     pub(crate) fn of_idle_time(database: Database, name: &Bytes) -> Self {
         Self { words: vec!["object".into(), "idletime".into(), name.clone()], database, prefixes: Vec::new() }

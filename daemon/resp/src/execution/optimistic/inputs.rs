@@ -104,6 +104,9 @@ impl Inputs {
         if self.listings.is_empty() {
             return;
         }
+        // An idle time belongs to the version of its key that was read with it.
+        let version = |seen: Option<&Seen>| seen.map(Seen::version);
+        self.listings.forget_idle_times(|key| version(old.get(key)) != version(self.seen.get(key)));
         // A new listing could add keys that the latch does not cover, again and again. It is needed only if a declared
         // key has changed, since a client can use such a key to order its scripts.
         for step in units.iter().flat_map(|unit| &unit.steps) {

@@ -88,3 +88,28 @@ fn a_contended_key_has_an_idle_time() {
     assert!(replies.iter().all(|is_right| *is_right));
     check(&mut store.raw(0), "GET hot", "$2 45");
 }
+
+#[test]
+fn a_script_that_runs_again_does_not_take_a_rewritten_key_for_idle() {
+    let store = Store::start();
+    check(&mut store.raw(0), "CONFIG SET maxmemory-policy allkeys-lru", "+OK");
+    let sweep = "if redis.call('object','idletime',ARGV[1]) > 2 then redis.call('del',ARGV[1]) end";
+    let keys = Vec::from_iter((0..40).map(|number| format!("k{number}")));
+    keys.iter().for_each(|key| check(&mut store.raw(0), &format!("SET {key} old"), "+OK"));
+    store.pass(5 * SECONDS);
+    // The writes begin at different steps of the script. In either order, the new value remains.
+    for (number, key) in keys.iter().enumerate() {
+        store.concurrently(2, async |client| {
+            let mut redis = store.raw((client + number) % 3);
+            if client == 0 {
+                call(&mut redis, &["EVAL", sweep, "0", key]).await;
+            } else {
+                for _ in 0..number % 8 {
+                    call(&mut redis, &["EXISTS", "other"]).await;
+                }
+                call(&mut redis, &["SET", key, "new"]).await;
+            }
+        });
+        check(&mut store.raw(0), &format!("GET {key}"), "$3 new");
+    }
+}
