@@ -48,7 +48,8 @@ impl<T: Send + 'static> Machine for Lookahead<T> {
     fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
         self.watcher.handle_outcome(tag, outcome, now);
         if self.next.is_none() {
-            let before = self.watcher.resume_token();
+            // A token takes time for each partition, and most answers to an idle watch are empty.
+            let before = self.watcher.has_events().then(|| self.watcher.resume_token()).flatten();
             self.next = (self.take)(&mut self.watcher).ok().flatten().map(|item| (item, before));
         }
     }

@@ -354,6 +354,12 @@ impl Watcher {
         })
     }
 
+    /// Whether any events wait to be taken.
+    #[doc(hidden)]
+    pub fn has_events(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
     /// Reads from the first range that has events.
     fn take<T>(&mut self, read: impl FnOnce(&mut Buffer) -> T) -> Result<Option<T>, TaskError> {
         let tag = self.ready.front().copied().filter(|_| self.has_position());
