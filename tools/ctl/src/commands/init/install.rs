@@ -13,7 +13,6 @@ use super::files::{
     is_config,
 };
 use super::host::{Host, own_entry, without_ports};
-use super::replace::Replaced;
 use super::tls::{Authority, Identity, subject_name};
 use super::{disk, mandate, refresh, replace, report, site, start_command, unit};
 use crate::cli::{Certificate, Install};
@@ -61,11 +60,8 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
             ". If it was a node of this very cluster, add --keep-data instead",
         )?;
     }
-    let Replaced { names: mut changed, former } = if replaces {
-        replace::outdated_files(asked, &bundle, &wanted, is_member)?
-    } else {
-        Replaced::default()
-    };
+    let mut changed =
+        if replaces { replace::outdated_files(asked, &bundle, &wanted, is_member)? } else { Vec::new() };
     wanted.retain(|(name, _)| !files::is_taken(dir, name));
     create_with_mandate(asked, &bundle, is_member, &mut wanted)?;
     let is_new = files::names(&wanted).any(is_config);
@@ -91,9 +87,6 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
     }
     let (mut text, json) =
         files::written(dir, files::names(&wanted).chain(changed.iter().map(String::as_str)));
-    if let Some(former) = former {
-        text += &format!("; the former files are in {}", former.display());
-    }
     // An update of a member whose key is current has nothing to do with starting it.
     if is_new || !is_member || !mandate::has_joined(dir) {
         let when = if replaces && !is_new { "If the daemon is stopped," } else { "Then" };

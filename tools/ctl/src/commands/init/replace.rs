@@ -2,7 +2,7 @@
 //!
 //! It takes a flag, because nothing in two sets of keys shows which is newer, and scripts install saved bundles for years.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use haystack_input::presets;
 use haystack_wire::keys::KeyRing;
@@ -49,21 +49,13 @@ pub(super) fn refusal(dir: &Path, name: &str) -> Failure {
     ))
 }
 
-/// The files that were replaced.
-#[derive(Default)]
-pub(super) struct Replaced {
-    pub(super) names: Vec<String>,
-    /// The directory with their former contents, if there are any.
-    pub(super) former: Option<PathBuf>,
-}
-
-/// Replaces the outdated ones among the existing files. `wanted` has the files of a new host.
+/// Replaces the outdated ones among the existing files, and returns their names. `wanted` has the files of a new host.
 pub(super) fn outdated_files(
     asked: &Install,
     bundle: &Bundle,
     wanted: &Files,
     shares_key: bool,
-) -> Result<Replaced, Failure> {
+) -> Result<Vec<String>, Failure> {
     let dir = &asked.dir;
     let _lock = files::lock(dir)?;
     let has_joined = mandate::has_joined(dir);
@@ -105,14 +97,14 @@ pub(super) fn outdated_files(
         }
     }
     files::check_no_links(dir, files::names(&changed))?;
-    let kept = (!former.is_empty()).then(|| dir.join(REPLACED).join(unix_ms().to_string()));
-    if let Some(kept) = &kept {
-        backup_folder::create(kept).map_err(|error| files::cannot("create", kept, &error))?;
-        files::create(kept, &former)?;
+    if !former.is_empty() {
+        let kept = dir.join(REPLACED).join(unix_ms().to_string());
+        backup_folder::create(&kept).map_err(|error| files::cannot("create", &kept, &error))?;
+        files::create(&kept, &former)?;
+        say(&format!("the former files are in {}", kept.display()));
     }
     refresh::request_reload(dir)?;
-    let names = changed.into_iter().map(|(name, text)| files::replace(dir, &name, &text).map(|()| name));
-    Ok(Replaced { names: names.collect::<Result<_, _>>()?, former: kept })
+    changed.into_iter().map(|(name, text)| files::replace(dir, &name, &text).map(|()| name)).collect()
 }
 
 /// Refuses a bundle from before a `key rotate`. The daemons would ignore its key, but not its other secrets.

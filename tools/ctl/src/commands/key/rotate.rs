@@ -12,7 +12,6 @@ use crate::commands::ask::refused;
 use crate::commands::shared::Editor;
 use crate::context::{Context, confirm, read_key_file, say};
 use crate::failure::{Exit, Failure};
-use crate::instances::is_read_by_service;
 use crate::output;
 
 /// Rotates the cluster key, or completes an unfinished rotation. `seed` must be random.
@@ -118,10 +117,8 @@ fn report(keys: &[KeyId], file: &Path, context: &Context) -> Result<Exit, Failur
             "earlier client keys and copies of the bundle no longer work. Native clients need a key from {issue}"
         )
     });
-    if !file.parent().is_some_and(is_read_by_service) {
-        say(
-            "on hosts without the package's service, run `haystackctl refresh` to update their key files and bundle",
-        );
-    }
+    say(
+        "on hosts without the package's service, run `haystackctl refresh` to update their key files and bundle",
+    );
     super::print_keys(keys.iter().copied(), true, context)
 }

@@ -83,7 +83,7 @@ fn each_step_after_a_leak_prints_only_its_result_and_the_next_step() {
         assert_eq!(lines("bundle --dir a"), ["wrote cluster.bundle in a"]);
         let said = lines(&update);
         assert!(
-            said.len() == 1 && said[0].contains("the former files are in b/replaced/"),
+            said.len() == 2 && said.iter().any(|line| line.contains("the former files are in b/replaced/")),
             "{step}: {said:?}"
         );
     }
