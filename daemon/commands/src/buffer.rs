@@ -135,7 +135,7 @@ impl Draft {
     }
 
     fn rows(&self, index: Index) -> u64 {
-        self.pending[index as usize].len(self.stored.index(index))
+        self.pending[index.position()].len(self.stored.index(index))
     }
 
     /// Whether the collection has lost its last element, which deletes it.
@@ -156,7 +156,7 @@ impl Draft {
     }
 
     fn changed_rows(&self) -> Vec<RowState> {
-        let rows = Index::ALL.into_iter().zip(&self.pending).flat_map(|(index, pending)| {
+        let rows = self.stored.kind.indexes().into_iter().zip(&self.pending).flat_map(|(index, pending)| {
             pending.net_changes().map(move |(subkey, value)| RowState {
                 index,
                 subkey: subkey.clone(),
@@ -168,7 +168,7 @@ impl Draft {
 
     fn take_changed_rows(&mut self) -> Vec<RowState> {
         let mut rows = Vec::with_capacity(self.pending.iter().map(Pending::changed_rows).sum());
-        for (index, pending) in Index::ALL.into_iter().zip(&mut self.pending) {
+        for (index, pending) in self.stored.kind.indexes().into_iter().zip(&mut self.pending) {
             rows.extend(pending.take_net_changes().map(|(subkey, value)| RowState { index, subkey, value }));
         }
         rows
@@ -467,13 +467,13 @@ impl WriteBuffer {
                  with the same {{hash tag}}"
             )));
         }
-        let [names, order] = Index::ALL.map(|index| source.range(index, 0..u64::MAX));
+        let [names, order] = kind.indexes().map(|index| source.range(index, 0..u64::MAX));
         let indexes = [names?, order?];
         let metadata = Bytes::copy_from_slice(source.metadata());
         self.delete(to);
         let mut target = self.collection(to.clone(), kind)?;
         target.set_metadata(metadata);
-        for (index, rows) in Index::ALL.into_iter().zip(indexes) {
+        for (index, rows) in kind.indexes().into_iter().zip(indexes) {
             rows.into_iter().for_each(|row| target.insert(index, row));
         }
         self.expire(to, expiry);
@@ -554,7 +554,7 @@ impl WriteBuffer {
                 let row_bytes = costs::WRITTEN_ROW
                     + subkey.len()
                     + if index == Index::Order { costs::ORDERED_ROW } else { 0 };
-                let is_new = draft.pending[index as usize].set(subkey, change);
+                let is_new = draft.pending[index.position()].set(subkey, change);
                 self.meter.hold(value_bytes + if is_new { row_bytes } else { 0 });
             }
             (Write::Cut(removal), Some(draft)) => {

@@ -13,7 +13,8 @@ pub const SETTING_KEY: Bytes = Bytes::from_static(b"{haystack.pubsub.bbei}.notif
 /// A keyspace notification: the letter of its class, and its name.
 pub(crate) type Event = (u8, &'static str);
 
-pub(crate) const GENERIC: u8 = b'g';
+/// The class of commands on keys of any type, and of deleted keys.
+pub const GENERIC: u8 = b'g';
 pub(crate) const STRING: u8 = b'$';
 pub(crate) const LIST: u8 = b'l';
 pub(crate) const SET: u8 = b's';
@@ -77,9 +78,9 @@ impl EventClasses {
         self.0 & CHANNELS != 0 && self.0 & OF_COMMANDS != 0
     }
 
-    /// Whether a key that expires or is evicted can cause a notification.
+    /// Whether a key or a field that expires, or a key that is evicted, can cause a notification.
     pub const fn covers_expiry(self) -> bool {
-        self.0 & CHANNELS != 0 && (self.has(EXPIRED) || self.has(EVICTED))
+        self.0 & CHANNELS != 0 && (self.has(EXPIRED) || self.has(EVICTED) || self.has(GENERIC))
     }
 }
 

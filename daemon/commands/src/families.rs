@@ -8,6 +8,7 @@ mod cursor;
 mod expiry;
 pub(crate) mod geo;
 mod hash;
+mod hash_expiry;
 mod hyperloglog;
 mod keys;
 mod list;
@@ -29,6 +30,7 @@ pub(crate) static FAMILIES: &[&[Definition]] = &[
     expiry::COMMANDS,
     geo::COMMANDS,
     hash::COMMANDS,
+    hash_expiry::COMMANDS,
     hyperloglog::COMMANDS,
     keys::COMMANDS,
     list::COMMANDS,

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use haystack_wire::layout::names;
 use haystack_wire::message::data::parse_number;
-use haystack_wire::message::rows::{End, Index, Select};
+use haystack_wire::message::rows::{End, Index, Select, Type};
 
 use crate::buffer::{Need, WriteBuffer, costs};
 use crate::context::{Context, integer};
@@ -94,6 +94,8 @@ pub(crate) enum Prefetch {
     SourceLength,
     /// The rows of the fields or members that follow the key, at this distance from each other.
     Names(usize),
+    /// The same for the fields that follow the keyword `FIELDS` and their number.
+    Fields(usize),
     /// The rows of the members of a sorted set. The request ends with groups of this many words, each with its member last.
     Members(usize),
     /// The first or the last element.
@@ -322,6 +324,11 @@ impl Request {
         self.context.database.key(&self.words[at])
     }
 
+    /// The position of the keyword `FIELDS` from the word `first` on, if another word follows it.
+    pub(crate) fn fields_keyword(&self, first: usize) -> Option<usize> {
+        (first..self.words.len() - 1).find(|at| self.words[*at].eq_ignore_ascii_case(b"fields"))
+    }
+
     pub(crate) fn integer(&self, at: usize) -> Result<i64, Reply> {
         integer(&self.words[at])
     }
@@ -354,10 +361,11 @@ impl Request {
     }
 
     /// The fields or members that the command names, if they are too many to prefetch in the bulk lane.
-    pub fn many_names(&self) -> Option<impl ExactSizeIterator<Item = &Bytes>> {
+    pub fn many_names(&self) -> Option<impl ExactSizeIterator<Item = &Bytes> + Clone> {
         let (start, step) = match self.definition.prefetch {
             _ if self.words.len() <= FEW_WORDS_MAX => return None,
             Prefetch::Names(step) => (1 + self.keys.len(), step),
+            Prefetch::Fields(step) => (self.fields_keyword(2)? + 2, step),
             Prefetch::Members(step) => (1 + step + (self.words.len() - 2) % step, step),
             _ => return None,
         };
@@ -369,7 +377,12 @@ impl Request {
         if let Some(names) = self.many_names()
             && let Some(kind) = buffer.get(&self.keys[0]).and_then(|entry| entry.kind)
         {
-            buffer.collection(self.keys[0].clone(), kind)?.require_names(names)?;
+            let mut collection = buffer.collection(self.keys[0].clone(), kind)?;
+            let found = collection.require_names(Index::Names, names.clone());
+            if kind == Type::Hash {
+                collection.require_names(Index::Deadlines, names)?;
+            }
+            found?;
         }
         // Such a command may have an element of its reply, or a source, for each word.
         let has_replies = self.definition.access != Access::Write;
@@ -383,6 +396,7 @@ impl Request {
         match self.definition.prefetch {
             _ if self.definition.access != Access::Write => 0,
             Prefetch::Names(step) => elements.len() / step * costs::WRITTEN_ROW + bytes(),
+            Prefetch::Fields(_) => elements.len() * costs::WRITTEN_ROW + bytes(),
             Prefetch::Members(step) => 2 * elements.len() / step * costs::WRITTEN_ROW + bytes(),
             // A list shares the buffers of its elements with the request.
             _ if self.definition.name.contains("push") => elements.len() * costs::WRITTEN_ROW,
@@ -399,6 +413,10 @@ impl Request {
             Prefetch::Head | Prefetch::Value | Prefetch::Source | Prefetch::SourceLength => {}
             Prefetch::Names(step) => {
                 self.words.iter().skip(1 + self.keys.len()).step_by(step).for_each(by_name)
+            }
+            Prefetch::Fields(step) => {
+                let fields = self.fields_keyword(2).map_or(&[][..], |at| &self.words[at + 2..]);
+                fields.iter().step_by(step).for_each(by_name)
             }
             Prefetch::Members(step) => self.words.iter().skip(1 + step).rev().step_by(step).for_each(by_name),
             Prefetch::End(from) => {

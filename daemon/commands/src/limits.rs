@@ -129,6 +129,8 @@ pub struct Limits {
     pub allows_patches: bool,
     /// Whether the leaders can list the fields of a hash without their values.
     pub allows_field_lists: bool,
+    /// Whether all replicas know the deadlines of hash fields.
+    pub allows_field_expiry: bool,
     /// The lane that has these limits.
     pub lane: Lane,
 }
@@ -155,6 +157,7 @@ impl Limits {
         allows_moves: false,
         allows_patches: true,
         allows_field_lists: false,
+        allows_field_expiry: false,
         lane: Lane::Ordinary,
     };
 

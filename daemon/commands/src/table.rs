@@ -229,18 +229,11 @@ static BASIC_COMMANDS: &[Command] = &[
     command("watch", -2, Kind::Watch),
 ];
 
-const FIELD_EXPIRY: &str = "hash field expiry";
 const MODULES: &str = "modules";
 
 /// Features of Redis that are missing, and their commands. A name that ends with a dot is a prefix.
-const UNSUPPORTED: &[(&str, &str)] = &[
-    (
-        FIELD_EXPIRY,
-        "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl",
-    ),
-    (MODULES, "bf. cf. cms. ft. graph. json. tdigest. topk. ts."),
-    ("functions", "fcall fcall_ro"),
-];
+const UNSUPPORTED: &[(&str, &str)] =
+    &[(MODULES, "bf. cf. cms. ft. graph. json. tdigest. topk. ts."), ("functions", "fcall fcall_ro")];
 
 /// Redis's administrative commands, by what replaces them.
 const REPLACED: [(&str, &str); 6] = [
@@ -290,7 +283,7 @@ pub(crate) fn unsupported(words: &[Bytes]) -> Option<Reply> {
         "ERR unknown command '{name}': stormy-haystack does not support {feature}; COMMAND LIST shows what it does"
     );
     // Redis 7.2 lacks these too, so a script may test for them with `pcall`.
-    let is_optional = [FIELD_EXPIRY, MODULES].contains(feature);
+    let is_optional = *feature == MODULES;
     Some(if is_optional { Reply::error(text) } else { limit.error(text) })
 }
 

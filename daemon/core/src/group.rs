@@ -11,6 +11,7 @@ mod confinement;
 mod context;
 mod emptying;
 mod evictor;
+mod expirer;
 mod fetches;
 mod guards;
 mod image;
@@ -377,9 +378,10 @@ impl Group {
         self.backups.as_mut().map_or(0, |backups| backups.take_growth(self.replica.store()))
     }
 
-    /// When [`Self::reclaim`] will next have something to free: expired keys or old watch history.
+    /// When [`Self::reclaim`] will next have something to free: expired keys and fields, or old watch history.
     pub fn reclaim_deadline(&self) -> Option<Instant> {
-        self.clock.reclaim_deadline(&self.replica)
+        let fields = self.requests.expirer.deadline(&self.clock, &self.replica);
+        haystack_wire::time::earliest([self.clock.reclaim_deadline(&self.replica), fields])
     }
 
     /// Whether this replica follows the current leader, and has every entry that its peers are known to have decided.

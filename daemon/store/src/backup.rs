@@ -192,7 +192,9 @@ impl Backup {
             None => &mut self.records,
             Some(Table::Deadlines) => &mut self.deadlines,
             Some(Table::Locks) => &mut self.locks,
-            Some(Table::Schedule | Table::Rows | Table::Garbage | Table::Parts) => return,
+            Some(Table::Schedule | Table::FieldSchedule | Table::Rows | Table::Garbage | Table::Parts) => {
+                return;
+            }
             Some(Table::History | Table::LongChanges | Table::Feeds | Table::LongPosts) => return,
         };
         saved.put(Column::Main, key, old.version, old.contents());

@@ -28,7 +28,7 @@
 //! A collection has two *indexes*, each sorted by subkey. `wire/src/layout` defines their bytes for each Redis type, and
 //! those formats are permanent. `Names` holds the fields of a hash, and the members of a set or sorted set. Its subkeys
 //! begin with a 32-bit hash, which gives scans a numeric cursor. `Order` holds a list by position, a sorted set by score,
-//! and a stream by ID.
+//! and a stream by ID. A hash uses it for the deadlines of its [fields](crate::fields).
 //!
 //! A stream's `Names` holds its consumer groups, consumers and pending entries. They share the stream's version, so a
 //! delivery is one edit. Each pending entry has a second row under its consumer, and every count is a difference of two
@@ -37,6 +37,7 @@
 
 mod edit;
 mod fetch;
+mod field_deadlines;
 mod garbage;
 mod hidden;
 mod strings;
@@ -49,6 +50,7 @@ use haystack_wire::message::rows::{Base, Head, Index, Row};
 use haystack_wire::slot::slot_of;
 
 use crate::deadlines::Deadlines;
+use crate::fields::Fields;
 use crate::layout::{Collection, CollectionId, RowKey};
 use crate::rows::Rows;
 use crate::tables::Table;
@@ -86,7 +88,7 @@ impl<'a> Collections<'a> {
     /// The summary of the key's collection. `None` if the key is absent, has expired or holds a string.
     pub fn head(self, key: &[u8]) -> Option<Head> {
         let collection = self.get(key).filter(|_| !Deadlines(self.0).is_expired(key))?;
-        Some(self.visible(&collection).head(collection.head))
+        Some(self.visible(&collection).head(Head { order: collection.visible_order(), ..collection.head }))
     }
 
     fn visible(self, collection: &Collection) -> Visible<'a> {
@@ -159,7 +161,7 @@ impl<'a> Collections<'a> {
         let mut owned = 0;
         let mut displaced = BTreeMap::new();
         for row in self.0.table(Table::Heads).iter(None) {
-            let Collection { id, is_displaced, head, hidden } =
+            let Collection { id, is_displaced, head, hidden, .. } =
                 Collection::decode(&row.key, row.value).ok_or("a head cannot be decoded")?;
             if hidden.is_some() && (!self.is_hiding(&row.key) || self.0.row(Table::Locks, &row.key).is_some())
             {
@@ -173,7 +175,7 @@ impl<'a> Collections<'a> {
             for row in self.rows_with_id(id) {
                 let (_, index, subkey) =
                     CollectionId::split_row_key(&row.key).ok_or("a row has an invalid key")?;
-                counts[index as usize] += 1;
+                counts[index.position()] += 1;
                 bytes += (subkey.len() + row.value.len()) as u64;
             }
             if (counts, bytes) != ([head.names, head.order], head.bytes) {
@@ -198,7 +200,10 @@ impl<'a> Collections<'a> {
         if ids.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err("two collections have the same ID");
         }
-        if owned == self.row_count() { Ok(()) } else { Err("a row has no owner and is not garbage") }
+        if owned != self.row_count() {
+            return Err("a row has no owner and is not garbage");
+        }
+        Fields(self.0).check()
     }
 
     fn rows_with_id(self, id: CollectionId) -> impl Iterator<Item = Record<'a>> {
@@ -241,6 +246,8 @@ pub(crate) struct Editor {
     pub(super) next_number: u64,
     /// The work that the current entry has spent on freeing the small collections that it deletes.
     freed_at_once: u64,
+    /// The number of deadlines that edits have given to fields. It is not replicated.
+    pub(super) deadlines_set: u64,
 }
 
 impl Editor {

@@ -22,10 +22,15 @@
 //! two expired keys, so freeing always keeps up with writing.
 
 use haystack_wire::message::data::{Date, Expiry};
+use smallvec::SmallVec;
 
+use crate::layout::date_in;
 use crate::rows::Rows;
 use crate::tables::{Table, leading_number};
 use crate::tree::{Key, Lookup};
+
+/// Deadlines more than a year ahead get no timer yet, because timers count nanoseconds and could overflow.
+pub(super) const TIMER_HORIZON: u64 = 365 * 24 * 3600 * 1_000_000;
 
 impl Rows {
     /// Converts a time on the partition's clock to the *watch clock*, which leaves out the outages. No watcher can read
@@ -45,7 +50,7 @@ impl Rows {
     }
 }
 
-fn schedule_key(deadline: u64, key: &[u8]) -> Key {
+pub(super) fn schedule_key(deadline: u64, key: &[u8]) -> Key {
     let mut row_key = Key::from(&deadline.to_be_bytes());
     row_key.extend_from_slice_copy(key);
     row_key
@@ -62,7 +67,7 @@ impl Deadlines<'_> {
     }
 
     pub(super) fn date(self, key: &[u8]) -> Option<Date> {
-        Date::new(leading_number(self.0.row(Table::Deadlines, key)?.value.get(8..)?))
+        date_in(self.0.row(Table::Deadlines, key)?.value)
     }
 
     /// Whether the key has expired or been flushed, although its record is not freed yet. A locked key does not expire.
@@ -78,7 +83,7 @@ impl Deadlines<'_> {
     }
 
     /// The deadline that an expiry sets now, if any.
-    fn of(self, expiry: Expiry) -> Option<u64> {
+    pub(super) fn of(self, expiry: Expiry) -> Option<u64> {
         expiry.new_ttl_ms().map(|ms| self.0.clock + ms * 1000)
     }
 
@@ -116,12 +121,15 @@ pub(super) fn set_expiry(rows: &mut Rows, key: &[u8], old: Option<u64>, expiry: 
     }
 }
 
+/// The value of a row with this deadline and date.
+pub(super) fn deadline_row(deadline: u64, date: Option<Date>) -> SmallVec<u8, 16> {
+    let numbers = [deadline, date.map_or(0, Date::get)].map(u64::to_be_bytes);
+    SmallVec::from(numbers[..1 + usize::from(date.is_some())].as_flattened())
+}
+
 fn replace_deadline(rows: &mut Rows, key: &[u8], old: Option<u64>, expiry: Expiry) {
     let new = Deadlines(rows).of(expiry);
-    let date = expiry.date();
-    let row = new.map(|deadline| [deadline, date.map_or(0, Date::get)].map(u64::to_be_bytes));
-    let numbers = 1 + usize::from(date.is_some());
-    rows.set_row(Table::Deadlines, key, row.as_ref().map(|row| row[..numbers].as_flattened()));
+    rows.set_row(Table::Deadlines, key, new.map(|deadline| deadline_row(deadline, expiry.date())).as_deref());
     for (deadline, row) in [(old, None), (new, Some(&[][..]))] {
         if let Some(deadline) = deadline {
             rows.set_row(Table::Schedule, &schedule_key(deadline, key), row);

@@ -6,6 +6,7 @@ mod commit;
 mod discarded;
 mod eviction;
 mod expiry;
+mod field_expiry;
 mod flush;
 mod moves;
 mod participant;
@@ -84,13 +85,13 @@ impl Keyspace {
         self.editor.next_number != 0
     }
 
-    /// The memory of the expiry schedule, locks, watches, long posts, the parts of large commits, and the slots of displaced
+    /// The memory of the expiry schedules, locks, watches, long posts, the parts of large commits, and the slots of displaced
     /// collections.
     pub fn table_bytes(&self) -> u64 {
         if self.rows.clock == 0 {
             return 0;
         }
-        self.rows.memory_of_tables([Table::Schedule, Table::Locks, Table::History])
+        self.rows.memory_of_tables([Table::Schedule, Table::FieldSchedule, Table::Locks, Table::History])
             + self.rows.memory_of_tables(Table::LEVEL_5)
             + self.rows.table(Table::Rows).tree.displaced_bytes()
             + self.locker.reserved()

@@ -2,7 +2,7 @@
 
 use haystack_wire::codec::{Decode as _, Encode as _, Reader, put_varint, varint_len};
 use haystack_wire::ids::Slot;
-use haystack_wire::message::data::TransactionId;
+use haystack_wire::message::data::{Date, TransactionId};
 use haystack_wire::message::large::{Cut, LARGE_SEQ};
 use haystack_wire::message::rows::Head;
 use haystack_wire::slot::slot_of;
@@ -13,9 +13,11 @@ use crate::tree::Stored;
 
 /// Precedes the slot of a displaced collection's ID. No cut begins with this byte.
 const DISPLACED_MARK: u8 = 0;
+/// Precedes the earliest deadline of a hash's fields. No cut begins with this byte either.
+const DEADLINE_MARK: u8 = u8::MAX;
 
 /// A row of `Table::Heads`. Its value is the number of the ID as a varint, the encoded head, the slot of the ID if the
-/// collection is displaced, and any hidden cut.
+/// collection is displaced, the earliest deadline of a field if there is one, and any hidden cut.
 #[derive(Clone, Debug)]
 pub(super) struct Collection {
     pub(super) id: CollectionId,
@@ -23,6 +25,8 @@ pub(super) struct Collection {
     pub(super) is_displaced: bool,
     /// The summary of all stored rows, including the hidden ones.
     pub(super) head: Head,
+    /// The earliest deadline of a hash's [fields](crate::fields).
+    pub(super) first_deadline: Option<u64>,
     /// The cut that readers already see, and whose rows a large commit is still freeing.
     pub(super) hidden: Option<Box<Cut>>,
 }
@@ -35,9 +39,12 @@ impl Collection {
         let is_displaced = reader.rest().first() == Some(&DISPLACED_MARK);
         reader.take(is_displaced.into(), "mark").ok()?;
         let slot = if is_displaced { Slot::decode(&mut reader).ok()? } else { slot_of(key) };
+        let has_deadline = reader.rest().first() == Some(&DEADLINE_MARK);
+        reader.take(has_deadline.into(), "mark").ok()?;
+        let first_deadline = if has_deadline { Some(reader.u64("deadline").ok()?) } else { None };
         let hidden =
             if reader.remaining() > 0 { Some(Box::new(Cut::decode(&mut reader).ok()?)) } else { None };
-        Some(Self { id: CollectionId { slot, number }, is_displaced, head, hidden })
+        Some(Self { id: CollectionId { slot, number }, is_displaced, head, first_deadline, hidden })
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -48,8 +55,17 @@ impl Collection {
             value.push(DISPLACED_MARK);
             self.id.slot.encode(&mut value);
         }
+        if let Some(deadline) = self.first_deadline {
+            value.push(DEADLINE_MARK);
+            value.extend(deadline.to_be_bytes());
+        }
         self.hidden.iter().for_each(|cut| cut.encode(&mut value));
         value
+    }
+
+    /// The length of the second index for clients, who see one of the two rows of each field's deadline.
+    pub(super) const fn visible_order(&self) -> u64 {
+        if self.first_deadline.is_some() { self.head.order / 2 } else { self.head.order }
     }
 
     /// The number of rows in both indexes.
@@ -87,6 +103,11 @@ pub(super) fn is_large(lock: &[u8]) -> bool {
 /// Bytes that a locked key's update may add.
 pub(super) fn reserved(lock: &[u8]) -> u64 {
     leading_number(lock.get(8..).unwrap_or_default()).min(u32::MAX.into())
+}
+
+/// The date in the value of a row that begins with a deadline.
+pub(super) fn date_in(row: &[u8]) -> Option<Date> {
+    Date::new(leading_number(row.get(8..)?))
 }
 
 /// The time to live of a key that has not expired, rounded up.

@@ -23,6 +23,7 @@ use crate::backups::Backups;
 use crate::collections::Collections;
 use crate::defrag::Defrag;
 use crate::digest::Digest;
+use crate::fields::Fields;
 use crate::keyspace::Keyspace;
 use crate::large::LargeCommits;
 use crate::limits::Limits;
@@ -96,6 +97,16 @@ impl Store {
     /// Reads collections.
     pub const fn collections(&self) -> Collections<'_> {
         self.keys.collections()
+    }
+
+    /// Reads the deadlines of hash fields.
+    pub const fn fields(&self) -> Fields<'_> {
+        Fields(&self.keys.rows)
+    }
+
+    /// How many deadlines of fields this replica has set since it was created or restored.
+    pub const fn field_deadlines_set(&self) -> u64 {
+        self.keys.editor.deadlines_set
     }
 
     /// Reads the watch history and the feeds.

@@ -18,8 +18,8 @@ use thiserror::Error;
 
 use crate::digest::{BlockSum, Digest, KeyHash};
 use crate::frozen::{
-    FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, FrozenId, HAS_ORIGIN, HAS_OWNER,
-    range,
+    FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, FrozenId, HAS_FIELD_SCHEDULE,
+    HAS_ORIGIN, HAS_OWNER, range,
 };
 use crate::layout::Collection;
 use crate::limits::Limits;
@@ -203,8 +203,12 @@ impl Restore {
         }
         let format = reader.u8("format")?;
         let has_origin = format & HAS_ORIGIN != 0;
-        let format = format & !HAS_ORIGIN;
-        if !(FORMAT..=FORMAT_FLUSHES).contains(&format) || has_origin && format < FORMAT_TABLES {
+        let has_field_schedule = format & HAS_FIELD_SCHEDULE != 0;
+        let format = format & !(HAS_ORIGIN | HAS_FIELD_SCHEDULE);
+        if !(FORMAT..=FORMAT_FLUSHES).contains(&format)
+            || has_origin && format < FORMAT_TABLES
+            || has_field_schedule && format < FORMAT_LARGE
+        {
             return Err(RestoreError::Malformed("unknown format"));
         }
         let group = GroupId::decode(reader)?;
@@ -238,7 +242,7 @@ impl Restore {
         if format >= FORMAT_COLLECTIONS {
             self.store.keys.editor.next_number = reader.varint("collections")?;
             let tables = Table::LEVEL_4.len() + if format >= FORMAT_LARGE { Table::LEVEL_5.len() } else { 0 };
-            for _ in 0..tables {
+            for _ in 0..tables + usize::from(has_field_schedule) {
                 self.loaders.push(Loader::new(group, reader.varint("rows")?));
             }
             let has_rows =

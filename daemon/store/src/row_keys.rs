@@ -25,7 +25,7 @@ impl CollectionId {
     /// values, so a collection's rows are adjacent, with [`Index::Names`] first.
     pub(super) fn row_key(self, index: Index, subkey: &[u8]) -> RowKey {
         let mut prefix = [0; ROW_PREFIX_MAX];
-        let number = 2 * self.number + index as u64;
+        let number = 2 * self.number + index.position() as u64;
         prefix[..2].copy_from_slice(&self.slot.0.to_be_bytes());
         put_varint(&mut &mut prefix[2..], number);
         let mut key = RowKey::from(&prefix[..2 + varint_len(number)]);

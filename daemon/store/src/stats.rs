@@ -42,6 +42,8 @@ counters! {
     recoveries,
     /// Expired keys freed.
     keys_expired,
+    /// Expired fields removed from hashes.
+    fields_expired,
     /// Cached keys evicted to make room.
     keys_evicted,
     /// Reads that a leader has counted as uses of cached keys.

@@ -49,11 +49,13 @@ pub(super) enum Table {
     LongChanges,
     /// The same for [`Self::Feeds`].
     LongPosts,
+    /// The set of (earliest deadline of a field, key), for the hashes with such deadlines.
+    FieldSchedule,
 }
 
 impl Table {
     /// All tables, in the order in which snapshots number them.
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::Deadlines,
         Self::Schedule,
         Self::Locks,
@@ -65,6 +67,7 @@ impl Table {
         Self::Parts,
         Self::LongChanges,
         Self::LongPosts,
+        Self::FieldSchedule,
     ];
     /// The tables of feature level 3.
     pub(super) const TIMED: [Self; 4] = [Self::Deadlines, Self::Schedule, Self::Locks, Self::History];
@@ -73,7 +76,7 @@ impl Table {
     /// The tables of feature level 5.
     pub(super) const LEVEL_5: [Self; 3] = [Self::Parts, Self::LongChanges, Self::LongPosts];
     /// The tables that have a tree of their own. The other two have the keys of the user's records, and share their tree.
-    pub(super) const SEPARATE: [Self; 9] = [
+    pub(super) const SEPARATE: [Self; 10] = [
         Self::Schedule,
         Self::Locks,
         Self::History,
@@ -83,6 +86,7 @@ impl Table {
         Self::Parts,
         Self::LongChanges,
         Self::LongPosts,
+        Self::FieldSchedule,
     ];
     /// The tables that hold collections.
     pub(super) const COLLECTIONS: [Self; 3] = [Self::Heads, Self::Rows, Self::Garbage];
@@ -90,7 +94,7 @@ impl Table {
     pub(super) const fn slot_rule(self) -> SlotRule {
         match self {
             Self::Deadlines | Self::Locks | Self::Heads => SlotRule::UserKeyAt(0),
-            Self::Schedule => SlotRule::UserKeyAt(8),
+            Self::Schedule | Self::FieldSchedule => SlotRule::UserKeyAt(8),
             Self::Feeds | Self::LongPosts => SlotRule::UserKeyAt(9),
             Self::History | Self::LongChanges => SlotRule::UserKeyAt(10),
             Self::Rows | Self::Garbage => SlotRule::Leading,

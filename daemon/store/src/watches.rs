@@ -23,6 +23,8 @@ use haystack_wire::message::data::{Event, EventKind, PATTERN_BYTES_MAX, Pattern,
 use crate::rows::Rows;
 use crate::subscriptions::Subscriptions;
 
+pub(crate) use feeds::EVICTED;
+
 pub(super) use history::Happened;
 
 /// The pattern length at which the limits on the number and on the bytes of subscriptions are reached together.

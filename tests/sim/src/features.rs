@@ -210,6 +210,9 @@ features! {
     /// Scripts and transactions list keys that other clients add.
     Listings = "listings", 50 %, needs [Redis],
         sets "", shown by "redis/listings_isolated";
+    /// Hash fields with a time to live.
+    FieldExpiry = "fields", 50 %, needs [Redis],
+        sets "", shown by "operations/fields_expired redis/fields_found_expired";
     /// Ordinary commands go to the bulk lane, and may wait for memory.
     BulkLane = "bulk_lane", 50 %, needs [Redis],
         sets "memory_ceiling", shown by "redis/bulk_units";

@@ -24,6 +24,7 @@ pub(crate) mod connection;
 mod dependencies;
 mod driver;
 pub(crate) mod events;
+mod fields;
 pub(crate) mod flushes;
 mod groups;
 mod histories;

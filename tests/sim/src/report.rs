@@ -110,6 +110,7 @@ pub(crate) fn count_all(sim: &mut Cluster, searches: SearchCounts) {
         if sim.world.scenario.operations.is_some() {
             let named = [
                 ("keys_expired", rare.keys_expired),
+                ("fields_expired", rare.fields_expired),
                 ("keys_evicted", rare.keys_evicted),
                 ("keys_flushed", rare.keys_flushed),
                 ("blind_writes", rare.blind_writes),

@@ -3,11 +3,16 @@
 //! The row's value is the field's *ordinal* as a varint, the length-prefixed part of the field that the subkey lacks,
 //! and the field's value. Ordinals count insertions, because Redis lists a small hash in that order. The metadata is the
 //! next ordinal.
+//!
+//! A field that expires also has a row with the same subkey in [`Index::Deadlines`](crate::message::rows::Index::Deadlines).
+//! Its value is an encoded [`Expiry`]. In an edit, the time to live counts from the entry that applies it. In a read, it is
+//! the time that remains, and at least 1 ms.
 
 use bytes::Bytes;
 
 use super::names;
-use crate::codec::{Reader, put_bytes, put_varint, varint_len};
+use crate::codec::{Decode as _, Reader, encode_whole, put_bytes, put_varint, varint_len};
+use crate::message::data::Expiry;
 use crate::message::rows::Row;
 
 /// A field and its value.
@@ -55,6 +60,17 @@ pub fn without_value(row_value: &[u8]) -> &[u8] {
 /// The ordinal in the value of a field's row.
 pub fn ordinal_of(row_value: &[u8]) -> u32 {
     Reader::new(row_value).varint("ordinal").unwrap_or(0) as u32
+}
+
+/// The value of the row that gives a field this expiry. `None` if the expiry has no time to live.
+pub fn deadline_value(expiry: Expiry) -> Option<Bytes> {
+    expiry.new_ttl_ms().map(|_| encode_whole(&expiry))
+}
+
+/// Reverses [`deadline_value`]. A field with an invalid row does not expire.
+pub fn expiry_of(deadline_value: Option<&[u8]>) -> Expiry {
+    let expiry = deadline_value.and_then(|value| Expiry::decode(&mut Reader::new(value)).ok());
+    expiry.filter(|expiry| expiry.new_ttl_ms().is_some()).unwrap_or(Expiry::Never)
 }
 
 /// The metadata of a hash whose next field gets this ordinal. Ordinals wrap around.

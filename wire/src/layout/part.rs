@@ -2,13 +2,18 @@
 //!
 //! A stream's parts hold the rows of its [consumer groups](groups) before its entries, and count them as elements. Their
 //! subkeys follow the ID 0-0, which no entry has, so that all rows of a collection ascend.
+//!
+//! A hash's part holds the deadlines of its own fields, which do not count as elements.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::names;
 use super::sorted_set::Scored;
 use super::stream::ID_BYTES;
 use super::stream::groups::{self, Record};
+use super::{hash, names};
+use crate::message::data::Expiry;
 use crate::message::rows::{Index, Row, RowState, Type};
 
 /// [`Part::split`] keeps parts below this size, unless a single row is larger.
@@ -18,12 +23,15 @@ pub const PART_ROWS_MAX: usize = 2048;
 
 const GROUP_MARK: [u8; ID_BYTES] = [0; ID_BYTES];
 
-/// The indexes whose rows parts hold, in order.
+/// The most bytes of a deadline, apart from its subkey.
+const DEADLINE_BYTES_MAX: usize = 17;
+
+/// The indexes from which the [rows](Part::rows) of parts come, in order.
 pub const fn copied_indexes(kind: Type) -> &'static [Index] {
     match (kind, kind.main_index()) {
         (Type::Stream, _) => &Index::ALL,
         (_, Index::Names) => &[Index::Names],
-        (_, Index::Order) => &[Index::Order],
+        (_, Index::Order | Index::Deadlines) => &[Index::Order],
     }
 }
 
@@ -72,6 +80,8 @@ pub struct Part {
     pub offset: u64,
     /// One row of the [main index](Type::main_index) per element, after any [rows of groups](group_row).
     pub rows: Vec<Row>,
+    /// The expiry of those rows that are fields with deadlines, by their subkeys. Writing any needs feature level 9.
+    pub deadlines: BTreeMap<Bytes, Expiry>,
     /// Whether this part completes the collection.
     pub is_last: bool,
 }
@@ -87,24 +97,32 @@ impl Part {
         self.offset + self.rows.len() as u64
     }
 
-    /// The bytes of the subkeys and values.
+    /// The bytes of the subkeys, values and deadlines.
     pub fn bytes(&self) -> usize {
-        self.rows.iter().map(size).sum()
+        let deadlines = self.deadlines.keys().map(|subkey| subkey.len() + DEADLINE_BYTES_MAX);
+        self.rows.iter().map(size).chain(deadlines).sum()
     }
 
     /// Divides the rows into parts that each fit a transaction. Returns no part for an empty one that is not the last.
     pub fn split(mut self) -> Vec<Self> {
         let rows = std::mem::take(&mut self.rows);
+        let mut deadlines = std::mem::take(&mut self.deadlines);
         let mut bytes = 0;
         let mut parts = Vec::new();
         for row in rows {
             if self.rows.len() == PART_ROWS_MAX || bytes > 0 && bytes + size(&row) > PART_BYTES_MAX {
-                let full = Self { rows: std::mem::take(&mut self.rows), is_last: false, ..self.clone() };
+                let full = Self {
+                    rows: std::mem::take(&mut self.rows),
+                    deadlines: std::mem::take(&mut self.deadlines),
+                    is_last: false,
+                    ..self.clone()
+                };
                 self.offset = full.end();
                 bytes = 0;
                 parts.push(full);
             }
             bytes += size(&row);
+            self.deadlines.extend(deadlines.remove_entry(&row.subkey));
             self.rows.push(row);
         }
         parts.extend((self.is_last || !self.rows.is_empty()).then_some(self));
@@ -127,7 +145,10 @@ impl Part {
             };
             let (index, subkey) = stored_subkey(self.kind, &row.subkey);
             let own = Row { subkey: row.subkey.slice_ref(subkey), value: row.value.clone() };
-            derived.map(|row| put(Index::Names, row)).into_iter().chain([put(index, own)])
+            let deadline = self.deadlines.get(&row.subkey).and_then(|expiry| hash::deadline_value(*expiry));
+            let deadline =
+                deadline.map(|value| put(Index::Deadlines, Row { subkey: row.subkey.clone(), value }));
+            derived.map(|row| put(Index::Names, row)).into_iter().chain([put(index, own)]).chain(deadline)
         })
     }
 }

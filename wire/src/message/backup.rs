@@ -5,15 +5,16 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 
 use super::MESSAGE_LIMIT;
 use super::caches::CacheRules;
-use super::data::{Item, Listed, TransactionId, Update};
+use super::data::{Expiry, Item, Listed, TransactionId, Update};
 use super::directory::SlotRange;
-use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
+use super::format::{Amount, Blob, Fixed, Flag, Format as _, Many, Maybe, Pair, Plain, record, tagged};
 use super::limits::KEY_LIMIT;
-use super::rows::{METADATA_BYTES_MAX, MarksGroups, Row, SUBKEY_BYTES_MAX, Type};
+use super::rows::{DEADLINES_MARK, GROUPS_MARK, METADATA_BYTES_MAX, Marked, Row, SUBKEY_BYTES_MAX, Type};
+use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::ids::{LogIndex, NodeId, Version};
 
 /// The longest that a leader delays deciding log entries after a [`Step::Hold`]. It chooses a lower limit if the hold
@@ -146,6 +147,8 @@ pub struct RowPage {
     pub metadata: Bytes,
     /// The rows, in ascending order.
     pub rows: Vec<Row>,
+    /// The subkeys of those rows that are fields with deadlines, each with the time that remained at the freeze.
+    pub deadlines: Vec<(Bytes, Expiry)>,
     /// The subkey to continue after, unless this page is the last. Any page may be empty.
     pub next: Option<Bytes>,
 }
@@ -228,18 +231,52 @@ tagged!(Loss { 1 => Source, 2 => HoldExpired, 3 => Overrun });
 
 record!(BackupRequest { step: Plain, backup: Fixed, slots: Plain, source: Maybe(Plain) });
 /// The rows of groups come first, and their subkeys are longer than the 16 bytes of an entry's ID.
-const ROWS: MarksGroups<RowPage> = MarksGroups(|page| {
+const ROWS: Marked<RowPage> = Marked(&[(GROUPS_MARK, |page| {
     page.kind == Type::Stream && page.rows.first().is_some_and(|row| row.subkey.len() > 16)
-});
+})]);
+const METADATA: Blob = Blob(METADATA_BYTES_MAX);
+const ROW_LIST: Many<Plain> = Many::of(MESSAGE_LIMIT / 2, 2, Plain);
+const DEADLINES: Many<Pair<Blob, Plain>> = Many::of(MESSAGE_LIMIT / 3, 3, Pair(SUBKEY, Plain));
+
+/// A page with deadlines begins with a mark and those deadlines. Any other has the bytes of earlier releases.
+impl Encode for RowPage {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        if !self.deadlines.is_empty() {
+            out.put_u8(DEADLINES_MARK);
+            DEADLINES.put(&self.deadlines, out);
+        }
+        self.kind.encode(out);
+        METADATA.put(&self.metadata, out);
+        ROW_LIST.put(&self.rows, out);
+        Maybe(SUBKEY).put(&self.next, out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        let deadlines = if self.deadlines.is_empty() { 0 } else { 1 + DEADLINES.len(&self.deadlines) };
+        let rows = ROW_LIST.len(&self.rows) + Maybe(SUBKEY).len(&self.next);
+        deadlines + self.kind.encoded_len() + METADATA.len(&self.metadata) + rows
+    }
+}
+
+impl Decode for RowPage {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let mut deadlines = Vec::new();
+        if reader.rest().first() == Some(&DEADLINES_MARK) {
+            reader.take(1, "RowPage.deadlines")?;
+            deadlines = DEADLINES.get(reader, "RowPage.deadlines")?;
+        }
+        Ok(Self {
+            kind: Type::decode(reader)?,
+            metadata: METADATA.get(reader, "RowPage.metadata")?,
+            rows: ROW_LIST.get(reader, "RowPage.rows")?,
+            deadlines,
+            next: Maybe(SUBKEY).get(reader, "RowPage.next")?,
+        })
+    }
+}
 
 record!(Source { node: Plain, index: Plain });
 record!(KeyLock { key: KEY, version: Plain });
 record!(LockedKey { transaction: Plain, lock: Plain, item: Maybe(Plain) });
-record!(RowPage {
-    kind: Plain,
-    metadata: Blob(METADATA_BYTES_MAX),
-    rows: Many::of(MESSAGE_LIMIT / 2, 2, Plain),
-    next: Maybe(SUBKEY)
-});
 record!(FrozenCollection { listed: Plain, rows: ROWS });
 record!(FrozenPage { entries: PAGE, collections: PAGE, locked: PAGE, next: Maybe(KEY) });

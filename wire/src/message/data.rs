@@ -4,8 +4,8 @@
 //! with tags that no [`Command`](super::client::Command) has.
 //!
 //! A call needs the right to write. It also needs the right to read if it is a `Recover`, or has a `Get`, an `Inspect` or a
-//! key with `needs_value`. Only leaders make the calls `Subscribe`, `Tick`, `SetOrigin`, `EndSession`, `TrimHistory`
-//! and `Evict`.
+//! key with `needs_value`. Only leaders make the calls `Subscribe`, `Tick`, `SetOrigin`, `EndSession`, `TrimHistory`,
+//! `Evict` and `ExpireFields`.
 //!
 //! A leader appends every call behind the byte 6 and a varint with the time in microseconds. While the partition has
 //! deadlines, it stamps `Write::Delete` and `Write::Cas` in the same way. The declarations of the layouts are in
@@ -29,7 +29,7 @@ use super::rows::{Excerpt, Type};
 use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
 use crate::slot::slot_of;
 
-pub use super::expiry::{Date, Expiry, TTL_MAX_MS};
+pub use super::expiry::{Date, DueFields, EXPIRED_FIELDS_MAX, Expiry, TTL_MAX_MS};
 pub use super::limits::TRANSACTION_BYTES_MAX;
 pub use codec::{Kind, stamp, unstamp};
 pub use transaction::{
@@ -171,13 +171,18 @@ pub enum Feed {
     Messages = 0,
     /// Posts in which Redis gateways announce their subscribers.
     Roster = 1,
-    /// The keys that have expired, or as [`EventKind::Deleted`] were evicted. Only the replicas add to this feed.
+    /// The keys that have expired, or as [`EventKind::Deleted`] were evicted. A hash whose fields have expired appears as a
+    /// post of [`Self::FIELDS_EXPIRED`] or [`Self::LAST_FIELDS_EXPIRED`]. Only the replicas add to this feed.
     Expiries = 2,
 }
 
 impl Feed {
     /// All feeds, in the order of their numbers.
     pub const ALL: [Self; 3] = [Self::Messages, Self::Roster, Self::Expiries];
+    /// The payload for a hash that has lost fields, and still has others.
+    pub const FIELDS_EXPIRED: Bytes = Bytes::from_static(b"f");
+    /// The payload for a hash that has lost its last fields, and so is deleted.
+    pub const LAST_FIELDS_EXPIRED: Bytes = Bytes::from_static(b"l");
 }
 
 /// The keys that a watch covers.
@@ -342,6 +347,9 @@ pub enum Call {
         /// The microseconds of an outage that this entry's time stamp adds to the clock.
         outage: u64,
     },
+    /// Removes expired fields from those of these hashes that are not locked. A hash that loses a field gets a new version.
+    /// Only leaders propose it, and only for hashes with deadlines, which need feature level 9.
+    ExpireFields(Vec<DueFields>),
 }
 
 /// A read-only request. It requires the read right, but no session.

@@ -1,12 +1,16 @@
-//! The expiry of strings and collections.
+//! The expiry of strings, of collections, and of the fields of hashes.
 
-use bytes::BufMut;
+use bytes::{BufMut, Bytes};
 
-use super::format::{Amount, Checked, Fixed, Format, tagged};
+use super::format::{Amount, Blob, Checked, Fixed, Format, Many, record, tagged};
+use super::limits::KEY_LIMIT;
 use crate::codec::{DecodeError, Reader};
 
 /// Longest time to live: 100,000 years. It is exact as a JSON number, and a deadline in microseconds fits 62 bits.
 pub const TTL_MAX_MS: u64 = 36_525_000 * 24 * 3600 * 1000;
+
+/// The most fields that one [`Call::ExpireFields`](super::data::Call::ExpireFields) removes one by one.
+pub const EXPIRED_FIELDS_MAX: usize = 1024;
 
 /// A time in milliseconds since the Unix epoch.
 pub type Date = std::num::NonZeroU64;
@@ -65,6 +69,17 @@ impl Expiry {
     }
 }
 
+/// Fields to remove from a hash, as far as their deadlines have passed. If that is so for all its fields, the key is deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DueFields {
+    /// The hash's key.
+    pub key: Bytes,
+    /// The subkeys of particular fields.
+    pub named: Vec<Bytes>,
+    /// The number of further fields, in the order of their deadlines.
+    pub earliest: u32,
+}
+
 /// A varint from 1 to [`TTL_MAX_MS`].
 const fn ttl() -> impl Format<u64> {
     Checked(Amount, |ms: &u64| (1..=TTL_MAX_MS).contains(ms))
@@ -83,3 +98,8 @@ impl Format<Date> for Fixed {
 }
 
 tagged!(Expiry { 1 => Keep, 2 => Never, 3 => After(ms: ttl()), 4 => At { ttl_ms: ttl(), date: Fixed } });
+record!(DueFields {
+    key: Blob(KEY_LIMIT),
+    named: Many::of(EXPIRED_FIELDS_MAX, 1, Blob(KEY_LIMIT)),
+    earliest: Amount
+});

@@ -1,13 +1,14 @@
 //! Collections as the replicas see them: keys that own ordered rows (docs/internals/partitions.md#records-and-collections).
 //!
-//! Except in a [blind write](super::blind_write), the replicas do not interpret rows or metadata.
+//! Except in a [blind write](super::blind_write) and in [`Index::Deadlines`], the replicas do not interpret rows or metadata.
 //! [`layout`](crate::layout) defines how each Redis type uses them.
 //!
 //! A leader refuses an edit as `Malformed` unless it is the only write to its key. It refuses a scan, or a `Query::List`
 //! with values, as `Collection` if the page holds a collection.
 //!
 //! The byte 255 precedes the head of a stream with consumer groups in an `Excerpt`, and a backup's `RowPage` with the rows
-//! of such groups. Clients that do not know consumer groups then fail instead of misreading the stream.
+//! of such groups. Clients that do not know consumer groups then fail instead of misreading the stream. The byte 254
+//! does the same for a hash whose fields have deadlines.
 
 use bytes::{BufMut, Bytes};
 
@@ -72,6 +73,11 @@ impl Type {
     pub const fn main_index(self) -> Index {
         if matches!(self, Self::Hash | Self::Set) { Index::Names } else { Index::Order }
     }
+
+    /// The indexes of such a collection, by [position](Index::position).
+    pub const fn indexes(self) -> [Index; 2] {
+        if matches!(self, Self::Hash) { [Index::Names, Index::Deadlines] } else { Index::ALL }
+    }
 }
 
 /// One of a collection's two independent sets of rows. Each is sorted by subkey, and a row's *rank* is the number of
@@ -84,11 +90,20 @@ pub enum Index {
     Names,
     /// Finds an element by its position, score or ID.
     Order,
+    /// In a hash, takes the place of [`Self::Order`]. It has a [row](crate::layout::hash::deadline_value) for each field
+    /// that expires. An edit that removes a field must remove that row too. This needs feature level 9.
+    Deadlines,
 }
 
 impl Index {
     /// Both indexes, in their sort order.
     pub const ALL: [Self; 2] = [Self::Names, Self::Order];
+
+    /// Which of a collection's two indexes this is.
+    #[inline]
+    pub const fn position(self) -> usize {
+        if matches!(self, Self::Names) { 0 } else { 1 }
+    }
 }
 
 /// An end of an index.
@@ -110,7 +125,7 @@ pub struct Head {
     pub metadata: Bytes,
     /// The number of rows in [`Index::Names`].
     pub names: u64,
-    /// The number of rows in [`Index::Order`].
+    /// The number of rows in [`Index::Order`], or in [`Index::Deadlines`].
     pub order: u64,
     /// The bytes of all subkeys and values.
     pub bytes: u64,
@@ -121,7 +136,7 @@ impl Head {
     pub const fn rows(&self, index: Index) -> u64 {
         match index {
             Index::Names => self.names,
-            Index::Order => self.order,
+            Index::Order | Index::Deadlines => self.order,
         }
     }
 }
@@ -191,7 +206,7 @@ pub struct Edit {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Select {
-    /// One row, or its absence. Yields [`Found::Row`].
+    /// One row, or its absence. Yields [`Found::Row`]. A field of a hash with deadlines comes with its row of those.
     Row {
         /// The row's index.
         index: Index,
@@ -300,33 +315,45 @@ pub struct Excerpt {
     pub found: Vec<Found>,
 }
 
-/// The format of a value that starts with a [`Type`], and for which this function tells whether it has consumer groups. If
-/// so, an invalid type precedes it. Clients that would omit the groups, or take them for entries, then cannot read it.
-pub(super) struct MarksGroups<T>(pub(super) fn(&T) -> bool);
+/// The format of a value that starts with a [`Type`]. If one of these tests holds, its mark precedes the value. No type has
+/// such a byte, so clients that would omit or misread some of the rows cannot read the value.
+pub(super) struct Marked<T: 'static>(pub(super) &'static [(u8, Test<T>)]);
 
-const GROUPS_MARK: u8 = u8::MAX;
+type Test<T> = fn(&T) -> bool;
 
-impl<T: Encode + Decode> Format<T> for MarksGroups<T> {
+pub(super) const GROUPS_MARK: u8 = 255;
+pub(super) const DEADLINES_MARK: u8 = 254;
+
+impl<T> Marked<T> {
+    fn mark(&self, value: &T) -> Option<u8> {
+        self.0.iter().find_map(|(mark, applies)| applies(value).then_some(*mark))
+    }
+}
+
+impl<T: Encode + Decode> Format<T> for Marked<T> {
     fn len(&self, value: &T) -> usize {
-        usize::from(self.0(value)) + value.encoded_len()
+        usize::from(self.mark(value).is_some()) + value.encoded_len()
     }
     fn put<B: BufMut>(&self, value: &T, out: &mut B) {
-        if self.0(value) {
-            out.put_u8(GROUPS_MARK);
+        if let Some(mark) = self.mark(value) {
+            out.put_u8(mark);
         }
         value.encode(out);
     }
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<T, DecodeError> {
-        let is_marked = reader.rest().first() == Some(&GROUPS_MARK);
+        let is_marked = self.0.iter().any(|(mark, _)| reader.rest().first() == Some(mark));
         reader.take(is_marked.into(), field)?;
         T::decode(reader)
     }
 }
 
-const HEAD: MarksGroups<Head> = MarksGroups(|head| head.kind == Type::Stream && head.names > 0);
+const HEAD: Marked<Head> = Marked(&[
+    (GROUPS_MARK, |head| head.kind == Type::Stream && head.names > 0),
+    (DEADLINES_MARK, |head| head.kind == Type::Hash && head.order > 0),
+]);
 
 tagged!(Type { 1 => Hash, 2 => List, 3 => Set, 4 => SortedSet, 5 => Stream });
-tagged!(Index { 1 => Names, 2 => Order });
+tagged!(Index { 1 => Names, 2 => Order, 3 => Deadlines });
 tagged!(End { 1 => Front, 2 => Back });
 tagged!(Base { 1 => Empty, 2 => Own, 3 => Moved(key: Blob(KEY_LIMIT)), 4 => Adopted(key: Blob(KEY_LIMIT)) });
 

@@ -100,7 +100,8 @@ impl Collection<'_> {
             return None;
         }
         let cell = cells.get(&self.key)?;
-        if let Some(changed) = cell.draft.as_ref().and_then(|draft| draft.pending[index as usize].get(subkey))
+        if let Some(changed) =
+            cell.draft.as_ref().and_then(|draft| draft.pending[index.position()].get(subkey))
         {
             return changed.cloned();
         }
@@ -126,11 +127,11 @@ impl Collection<'_> {
     /// prefetching or guessing: an absent key needs no read, and a small collection is read as one range.
     pub(crate) fn require_names<'a>(
         &mut self,
+        index: Index,
         names: impl ExactSizeIterator<Item = &'a Bytes>,
     ) -> Result<(), Reply> {
         let Some(draft) = self.draft().filter(|draft| draft.cuts.is_empty()) else { return Ok(()) };
         let stored = Arc::clone(&draft.stored);
-        let index = Index::Names;
         let count = stored.index(index).len;
         let Some(rest) = stored.rest_of(&Select::Range { index, from: End::Front, skip: 0, count }) else {
             return Ok(());
@@ -221,10 +222,10 @@ impl Collection<'_> {
         let Some(draft) = cells.get_mut(&self.key).and_then(|cell| cell.draft.as_deref_mut()) else {
             return Ok(());
         };
-        if !meter.has_room(draft.pending[index as usize].unplaced_rows() * costs::PLACED_ROW) {
+        if !meter.has_room(draft.pending[index.position()].unplaced_rows() * costs::PLACED_ROW) {
             return Err(self.buffer.exhausted());
         }
-        let unplaced = draft.pending[index as usize].place(draft.stored.index(index), work, limits.work());
+        let unplaced = draft.pending[index.position()].place(draft.stored.index(index), work, limits.work());
         let selects: Vec<_> =
             unplaced.iter().map(|subkey| (Select::Rank { index, subkey: subkey.clone() }, 0)).collect();
         self.buffer.spend(0, 0)?;
@@ -236,7 +237,7 @@ impl Collection<'_> {
         let placed = self.place(index);
         let Some(Draft { stored, pending, .. }) = self.draft() else { return Ok(0) };
         match stored.index(index).rank(subkey) {
-            Some(rank) => placed.map(|()| pending[index as usize].rank(subkey, rank).min(self.rows(index))),
+            Some(rank) => placed.map(|()| pending[index.position()].rank(subkey, rank).min(self.rows(index))),
             None => Err(self.interrupt([(Select::Rank { index, subkey: subkey.clone() }, ahead)])),
         }
     }
@@ -289,7 +290,7 @@ impl Collection<'_> {
         self.buffer.spend(count, 0)?;
         self.place(index)?;
         let Some(Draft { stored, pending, cuts, .. }) = self.draft() else { return Ok(Vec::new()) };
-        match pending[index as usize].range(stored.index(index), &ranks) {
+        match pending[index.position()].range(stored.index(index), &ranks) {
             Ok(rows) if rows.len() as u64 == count => {
                 self.buffer.meter.allocate(costs::joined_names(self.kind, &rows));
                 self.buffer.spend(0, row_bytes(&rows)).map(|()| rows)

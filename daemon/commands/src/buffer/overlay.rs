@@ -31,7 +31,7 @@ impl WriteBuffer {
     /// Upper bounds on the rows that the buffer adds to an index of a collection, and on those that it removes.
     pub fn churn(&self, key: &Bytes, index: Index) -> [u64; 2] {
         let draft = self.cells.get(key).and_then(|cell| cell.draft.as_ref());
-        draft.map_or([0; 2], |draft| draft.pending[index as usize].churn())
+        draft.map_or([0; 2], |draft| draft.pending[index.position()].churn())
     }
 
     /// What a read of a written key would have found after the buffer's commit, given what it has found before.

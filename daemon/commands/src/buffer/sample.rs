@@ -55,7 +55,7 @@ impl Collection<'_> {
         self.place(index)?;
         let Some(Draft { stored, pending, .. }) = self.draft() else { return Ok(Vec::new()) };
         let stored = stored.index(index);
-        let pending = &pending[index as usize];
+        let pending = &pending[index.position()];
         let mut seed = self.buffer.seed;
         let mut draws = std::iter::repeat_with(|| pending.draw(stored, random(&mut seed, u64::MAX)));
         let mut rows = Vec::new();

@@ -59,11 +59,11 @@ impl From<Excerpt> for Stored {
             match fact {
                 Found::Row(RowState { index, subkey, value }) => {
                     read_bytes += FACT_OVERHEAD + subkey.len() + value.as_ref().map_or(0, Bytes::len);
-                    indexes[index as usize].values.insert(subkey, value);
+                    indexes[index.position()].values.insert(subkey, value);
                 }
                 Found::Rank { index, subkey, rank } => {
                     read_bytes += FACT_OVERHEAD + subkey.len();
-                    indexes[index as usize].ranks.insert(subkey, rank);
+                    indexes[index.position()].ranks.insert(subkey, rank);
                 }
                 Found::Mismatches { value, first, count } => {
                     read_bytes += FACT_OVERHEAD + value.len();
@@ -72,7 +72,7 @@ impl From<Excerpt> for Stored {
                 }
                 Found::Rows { index, first, rows } => {
                     read_bytes += bytes_of(&rows);
-                    indexes[index as usize].rows.extend((first..).zip(rows));
+                    indexes[index.position()].rows.extend((first..).zip(rows));
                 }
                 Found::Fields(rows) => {
                     read_bytes += bytes_of(&rows);
@@ -99,7 +99,7 @@ impl Stored {
     }
 
     pub(super) const fn index(&self, index: Index) -> &StoredIndex {
-        &self.indexes[index as usize]
+        &self.indexes[index.position()]
     }
 
     /// Adds another read of the same version.
@@ -207,7 +207,7 @@ impl Stored {
     /// Changes one index. `apply` returns the added bytes and the removed rows, which are taken to be of average size.
     pub(super) fn change(&mut self, index: Index, apply: impl FnOnce(&mut StoredIndex) -> (usize, u64)) {
         let rows: u64 = self.indexes.iter().map(|it| it.len).sum();
-        let (bytes, removed) = apply(&mut self.indexes[index as usize]);
+        let (bytes, removed) = apply(&mut self.indexes[index.position()]);
         self.total_bytes =
             self.total_bytes.saturating_sub(self.total_bytes / rows.max(1) * removed) + bytes as u64;
         self.read_bytes += bytes;

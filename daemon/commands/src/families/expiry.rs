@@ -1,4 +1,4 @@
-//! The commands on deadlines, and the time arguments that string commands share with them.
+//! The commands on deadlines, and the time arguments that commands on strings and hash fields share with them.
 
 use bytes::Bytes;
 use haystack_wire::message::data::{Date, Expiry, TTL_MAX_MS};
@@ -31,7 +31,7 @@ pub(super) enum Time {
     UnixMillis,
 }
 
-/// The option of `SET`, `MSETEX` or `GETEX` about the time to live.
+/// The option of `SET`, `MSETEX`, `GETEX`, `HSETEX` or `HGETEX` about the time to live.
 #[derive(Clone, Copy)]
 pub(super) enum TtlOption<'a> {
     Missing,
@@ -65,16 +65,21 @@ impl<'a> TtlOption<'a> {
 }
 
 impl Time {
-    const fn in_seconds(self) -> bool {
+    pub(super) const fn in_seconds(self) -> bool {
         matches!(self, Seconds | UnixSeconds)
     }
 
-    const fn is_absolute(self) -> bool {
+    pub(super) const fn is_absolute(self) -> bool {
         matches!(self, UnixSeconds | UnixMillis)
     }
 
     /// Converts an argument of at least `min` to milliseconds from now, which may be negative, and to its date.
-    fn parse(self, args: &Arguments<'_>, word: &[u8], min: i64) -> Result<(i64, Option<i64>), Reply> {
+    pub(super) fn parse(
+        self,
+        args: &Arguments<'_>,
+        word: &[u8],
+        min: i64,
+    ) -> Result<(i64, Option<i64>), Reply> {
         let number = integer(word)?;
         let now = args.context.unix_ms.cast_signed();
         let ms = number
@@ -91,14 +96,16 @@ impl Time {
     }
 }
 
-fn after(ms: i64, date: Option<i64>) -> Option<Expiry> {
+/// The expiry for a result of [`Time::parse`]. `None` means that the time has passed.
+pub(super) fn after(ms: i64, date: Option<i64>) -> Option<Expiry> {
     (ms > 0)
         .then(|| Expiry::of(Some(ms.unsigned_abs()), date.and_then(|date| Date::new(date.unsigned_abs()))))
 }
 
-fn expire(args: &Arguments<'_>, time: Time) -> Result<Native, Reply> {
+/// Parses the options `NX`, `XX`, `GT` and `LT`, and returns in that order whether each is given.
+pub(super) fn conditions(options: &[Bytes]) -> Result<[bool; 4], Reply> {
     let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
-    for option in &args.words[3..] {
+    for option in options {
         match &*lowercase(option) {
             b"nx" => nx = true,
             b"xx" => xx = true,
@@ -113,6 +120,11 @@ fn expire(args: &Arguments<'_>, time: Time) -> Result<Native, Reply> {
     if gt && lt {
         return Err(Reply::error("ERR GT and LT options at the same time are not compatible"));
     }
+    Ok([nx, xx, gt, lt])
+}
+
+fn expire(args: &Arguments<'_>, time: Time) -> Result<Native, Reply> {
+    let [nx, xx, gt, lt] = conditions(&args.words[3..])?;
     let (ms, date) = time.parse(args, &args.words[2], i64::MIN)?;
     let condition = match (nx, gt, lt) {
         (true, ..) => Some(When::TtlBetween(FOREVER, FOREVER)),

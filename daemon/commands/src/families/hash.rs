@@ -1,5 +1,7 @@
 //! Hashes.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use haystack_wire::layout::hash::{self, Field};
 use haystack_wire::layout::names;
@@ -14,6 +16,10 @@ use crate::family::Prefetch::{Head, Names, Preview};
 use crate::family::{Definition, Request, command};
 use crate::float::Float;
 use crate::protocol::{OK, Reply, wrong_arity};
+
+pub(super) const WRONG_FIELD_COUNT: Reply = Reply::Error(Cow::Borrowed(
+    "ERR numfields should be greater than 0 and match the provided number of fields",
+));
 
 pub(super) static COMMANDS: &[Definition] = &[
     command("hdel", -3, Write, Names(1), hdel).notifies(HASH, "hdel"),
@@ -36,7 +42,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("hvals", 2, Read, Preview, hvals),
 ];
 
-fn open<'a>(request: &Request, buffer: &'a mut WriteBuffer) -> Result<Collection<'a>, Reply> {
+pub(super) fn open<'a>(request: &Request, buffer: &'a mut WriteBuffer) -> Result<Collection<'a>, Reply> {
     buffer.collection(request.key(1), Type::Hash)
 }
 
@@ -49,8 +55,8 @@ pub(super) fn get(hash: &mut Collection<'_>, name: &[u8]) -> Option<Bytes> {
     find(hash, &names::subkey(name)).map(|field| field.value)
 }
 
-/// Sets a field, and returns whether it is new.
-fn set(hash: &mut Collection<'_>, name: &Bytes, value: Bytes) -> bool {
+/// Sets a field, and returns whether it is new. It keeps its deadline.
+pub(super) fn set(hash: &mut Collection<'_>, name: &Bytes, value: Bytes) -> bool {
     let subkey = names::subkey(name);
     if let Some(old) = find(hash, &subkey) {
         hash.replace(Index::Names, Row { subkey, value: Field { value, ..old }.row_value() });
@@ -65,6 +71,26 @@ fn set(hash: &mut Collection<'_>, name: &Bytes, value: Bytes) -> bool {
     true
 }
 
+/// Removes the deadlines of those of these fields that exist, before they are overwritten or removed.
+fn clear_deadlines<'a>(hash: &mut Collection<'_>, names: impl IntoIterator<Item = &'a Bytes>) {
+    if hash.rows(Index::Deadlines) == 0 {
+        return;
+    }
+    for subkey in names.into_iter().map(|name| names::subkey(name)) {
+        // A leader returns a deadline with its field, so asking for that of an absent field would take another round.
+        if hash.get(Index::Names, &subkey).is_some() {
+            hash.take(Index::Deadlines, subkey);
+        }
+    }
+}
+
+/// The fields that follow their number, which is the word at this position. Each field takes `step` words.
+pub(super) fn counted_fields(request: &Request, at: usize, step: usize) -> Result<&[Bytes], Reply> {
+    let fields = &request.words[at + 1..];
+    let words = usize::try_from(request.integer(at)?).ok().and_then(|count| count.checked_mul(step));
+    if words == Some(fields.len()) && !fields.is_empty() { Ok(fields) } else { Err(WRONG_FIELD_COUNT) }
+}
+
 fn in_insertion_order(rows: &[Row]) -> impl Iterator<Item = Field> + use<> {
     let mut fields: Vec<Field> = rows.iter().map(Field::from_row).collect();
     fields.sort_by_key(|field| field.ordinal);
@@ -77,6 +103,7 @@ fn pair(field: Field) -> (Reply, Reply) {
 
 fn hdel(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     let mut hash = open(request, buffer)?;
+    clear_deadlines(&mut hash, &request.words[2..]);
     Ok(Reply::count(
         request.words[2..].iter().filter_map(|name| hash.take(Index::Names, names::subkey(name))).count(),
     ))
@@ -96,13 +123,9 @@ fn hgetall(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> 
 
 /// Like Valkey 9.1, this does not check the keyword `FIELDS`.
 fn hgetdel(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
-    let fields = &request.words[4..];
-    if usize::try_from(request.integer(3)?) != Ok(fields.len()) {
-        return Err(Reply::error(
-            "ERR numfields should be greater than 0 and match the provided number of fields",
-        ));
-    }
+    let fields = counted_fields(request, 3, 1)?;
     let mut hash = open(request, buffer)?;
+    clear_deadlines(&mut hash, fields);
     let values = fields.iter().map(|name| {
         let subkey = names::subkey(name);
         let Some(field) = find(&mut hash, &subkey) else { return Reply::Nil };
@@ -172,6 +195,7 @@ fn hset(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
         return Err(wrong_arity(request.definition.name));
     };
     let mut hash = open(request, buffer)?;
+    clear_deadlines(&mut hash, pairs.iter().map(|[name, _]| name));
     Ok(Reply::count(pairs.iter().filter(|[name, value]| set(&mut hash, name, value.clone())).count()))
 }
 

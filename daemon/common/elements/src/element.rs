@@ -128,5 +128,5 @@ pub fn part_of(
         Type::Stream => stream.encode(),
         _ => unlisted_variant(),
     };
-    Ok(Part { kind, metadata, offset, rows, is_last })
+    Ok(Part { kind, metadata, offset, rows, deadlines: [].into(), is_last })
 }

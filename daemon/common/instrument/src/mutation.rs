@@ -544,6 +544,12 @@ mutations! {
         BlindWriteIgnoresType,
         /// A blind write changes a key that a transaction has locked.
         BlindWriteIgnoresLock,
+        /// A hash keeps its version when a field expires.
+        FieldExpiryKeepsVersion,
+        /// A blind `HSET` keeps the deadline of the field that it overwrites.
+        HsetKeepsDeadline,
+        /// A renamed hash is missing from the schedule of fields.
+        RenameLosesSchedule,
         /// An eviction deletes a key that a transaction has locked.
         EvictsLocked,
         /// An eviction under a volatile rule deletes a key that has lost its time to live.

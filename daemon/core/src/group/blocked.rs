@@ -1,5 +1,5 @@
 //! Confirmed reads that wait at the leader for a key to be unlocked, for a tick (a log entry that advances the partition's
-//! clock), or for the next period of the [budget for rows](super::fetches).
+//! clock), for the [removal of expired fields](super::expirer), or for the next period of the [budget for rows](super::fetches).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,9 +7,11 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::{Outcome, Refusal};
+use haystack_wire::message::data::EXPIRED_FIELDS_MAX;
 
 use super::Machine;
 use super::context::Context;
+use super::expirer::{Batch, Turn, awaited};
 use super::fetches::Fetches;
 use super::reads::{Read, Target};
 use super::serve::{Unserved, evaluate, note_found};
@@ -22,6 +24,8 @@ use crate::store::Obstacle;
 const TICK_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long after its arrival a count may wait for locks. Each retry would have to wait for newer locks too.
 const COUNT_WAIT_MAX: Duration = Duration::from_secs(2);
+/// This many microseconds after its first try, a read waits for no further removal of expired fields.
+const FIELDS_WAIT_MAX: u64 = 500_000;
 /// The most requests of one [`Usage`] per group. This bounds the cost of checking them all after every batch of entries.
 const WAITERS_MAX: usize = 1024;
 /// The most bytes of those requests.
@@ -32,6 +36,7 @@ pub(super) struct BlockedRead {
     target: Target,
     /// The partition's clock when the read was first tried.
     time: u64,
+    turn: Turn,
     /// `None` if the read exceeds the budget for rows.
     obstacle: Option<Obstacle>,
 }
@@ -51,6 +56,8 @@ pub(super) struct Blocked {
     /// The applied index when the reads were last checked.
     checked: LogIndex,
     fetches: Fetches,
+    /// The log index after the last entry that removes fields for these reads.
+    expiry_end: LogIndex,
 }
 
 impl Blocked {
@@ -77,13 +84,13 @@ impl Blocked {
         cx: &mut Context<'_>,
         waiting: &mut Waiting,
         Read { reply_to, id, target }: Read,
-        time: u64,
+        (time, turn): (u64, Turn),
         obstacle: Option<Obstacle>,
     ) {
         // One stuck lock holds up all counts. They must leave room for the reads of other keys.
         let (deadline, divisor) = match obstacle {
             Some(Obstacle::Lock(_)) => (reply_to.received + WAIT_MAX, 1),
-            Some(Obstacle::Clock(_)) => (reply_to.received + TICK_WAIT_MAX, 1),
+            Some(Obstacle::Clock(_) | Obstacle::Fields(_)) => (reply_to.received + TICK_WAIT_MAX, 1),
             Some(Obstacle::EarlierLock(..)) => (reply_to.received + COUNT_WAIT_MAX, 2),
             // Even a read whose round was slow gets a chance in the next period.
             None => (self.fetches.period_end.max(reply_to.received + WAIT_MAX), 1),
@@ -96,7 +103,7 @@ impl Blocked {
             cx.refuse(reply_to, id, Refusal::Overloaded);
         } else {
             let ticket = waiting.insert(deadline, Waiter { reply_to, id, awaited: Awaited::Obstacle });
-            self.reads.insert(ticket, BlockedRead { target, time, obstacle });
+            self.reads.insert(ticket, BlockedRead { target, time, turn, obstacle });
             *usage = Usage { reads: usage.reads + 1, bytes };
         }
     }
@@ -120,24 +127,74 @@ impl Blocked {
                 Some(Obstacle::Lock(key)) => store.locks().is_locked(key),
                 Some(Obstacle::EarlierLock(key, end)) => store.locks().is_locked_before(key, *end),
                 Some(Obstacle::Clock(time)) => store.clock() < *time,
+                Some(Obstacle::Fields(_)) => self.checked < self.expiry_end,
                 None => self.fetches.is_busy(),
             };
             if !is_blocked
-                && let Some(BlockedRead { target, time, .. }) = self.remove(ticket)
+                && let Some(BlockedRead { target, time, turn, .. }) = self.remove(ticket)
                 && let Some(Waiter { reply_to, id, .. }) = waiting.remove(ticket)
             {
-                self.serve_read(cx, waiting, Read { reply_to, id, target }, time);
+                self.try_read(cx, waiting, Read { reply_to, id, target }, time, turn);
             }
         }
+        self.expire_fields(cx);
+    }
+
+    /// Proposes one entry for the reads that wait for due fields, oldest first, unless the previous one is unapplied.
+    #[inline(never)]
+    fn expire_fields(&mut self, cx: &mut Context<'_>) {
+        if cx.replica.broadcast.applied() < self.expiry_end {
+            return;
+        }
+        let obstacles = self.reads.values().filter_map(|read| match &read.obstacle {
+            Some(Obstacle::Fields(hashes)) => Some(hashes),
+            _ => None,
+        });
+        let mut batch = Batch::default();
+        obstacles.flatten().all(|due| batch.add(due, EXPIRED_FIELDS_MAX));
+        // If the log is full, the next entry to be applied leads here again.
+        self.expiry_end = batch.propose(cx.now, cx.clock, cx.replica).unwrap_or(self.expiry_end);
     }
 
     /// Serves a confirmed read, or queues it if it is blocked. A queued read needs no new read round, since reading any
     /// later decided state is still linearizable.
-    pub(super) fn serve_read(&mut self, cx: &mut Context<'_>, waiting: &mut Waiting, read: Read, time: u64) {
+    #[inline]
+    pub(super) fn serve_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        waiting: &mut Waiting,
+        read: Read,
+        time: u64,
+        turn: Turn,
+    ) {
+        if self.try_read(cx, waiting, read, time, turn) {
+            self.expire_fields(cx);
+        }
+    }
+
+    /// Returns whether the read waits for due fields.
+    fn try_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        waiting: &mut Waiting,
+        read: Read,
+        time: u64,
+        turn: Turn,
+    ) -> bool {
         let Read { reply_to, id, ref target } = read;
         // Once the view has ended, the next view may accept writes, so this store may be stale.
         let store =
             cx.replica.store().filter(|_| !cx.replica.is_over()).ok_or(Unserved::Refused(Refusal::NotReady));
+        if let Ok(store) = store
+            && store.fields().next_due().is_some_and(|due| due <= time)
+            && turn != Turn::Taken
+            && cx.clock.time(cx.now, cx.replica) < time + FIELDS_WAIT_MAX
+            && let hashes = awaited(store, target, time, turn)
+            && !hashes.is_empty()
+        {
+            self.block(cx, waiting, read, (time, Turn::Free), Some(Obstacle::Fields(hashes)));
+            return true;
+        }
         let at = cx.replica.broadcast.applied();
         let fetches = &mut self.fetches;
         match store.and_then(|store| evaluate(store, target, at, time, reply_to, fetches)) {
@@ -155,8 +212,9 @@ impl Blocked {
             Err(Unserved::Refused(refusal)) => {
                 cx.reply(reply_to, id, Outcome::Refused(cx.replica.with_epoch(refusal)))
             }
-            Err(Unserved::Busy) => self.block(cx, waiting, read, time, None),
-            Err(Unserved::Blocked(obstacle)) => self.block(cx, waiting, read, time, Some(obstacle)),
+            Err(Unserved::Busy) => self.block(cx, waiting, read, (time, turn), None),
+            Err(Unserved::Blocked(obstacle)) => self.block(cx, waiting, read, (time, turn), Some(obstacle)),
         }
+        false
     }
 }

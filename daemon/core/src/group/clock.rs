@@ -58,7 +58,7 @@ impl Clock {
     }
 
     /// A local instant by which the partition's clock will have reached `time`.
-    fn instant_of(&self, time: u64) -> Instant {
+    pub(super) fn instant_of(&self, time: u64) -> Instant {
         let ahead = time.saturating_sub(self.base + self.term.outage);
         self.at + Duration::from_micros(ahead.saturating_add(ahead / (DRIFT_DIVISOR - 1) + 2))
     }

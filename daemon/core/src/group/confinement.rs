@@ -123,6 +123,7 @@ impl Check<'_> {
             | Call::SetOrigin { .. }
             | Call::EndSession { .. }
             | Call::TrimHistory
+            | Call::ExpireFields(_)
             | Call::Evict(_) => needs_all_keys(),
         }
     }

@@ -33,7 +33,7 @@ impl Fetches {
     pub(super) fn answer(
         &mut self,
         store: &Store,
-        at: LogIndex,
+        (at, time): (LogIndex, u64),
         wanted: &[Wanted],
         mut keys: Vec<Observed>,
         selections: &[Selector],
@@ -61,7 +61,7 @@ impl Fetches {
         let mut budget = FetchBudget::new(room.min(left));
         let mut excerpts = Vec::new();
         if store.keys().has_collections() {
-            excerpts = store.collections().excerpts(wanted, &mut keys, selections, &mut budget);
+            excerpts = store.collections().excerpts(wanted, &mut keys, selections, time, &mut budget);
         }
         excerpts.extend(strings.excerpts(selections, &mut budget));
         // The client must download such a row. An answer without it would make the client ask again forever.

@@ -227,9 +227,11 @@ impl Group {
         }
     }
 
-    /// Proposes to free up to `budget` expired keys and outdated changes, and returns how many.
+    /// Proposes to free up to `budget` expired keys and outdated changes, and as many fields, and returns how many.
     pub fn reclaim(&mut self, now: Instant, budget: usize) -> usize {
-        self.clock.reclaim(now, &mut self.replica, budget)
+        let may_tick = self.clock.reclaim_deadline(&self.replica).is_some();
+        let keys = if may_tick { self.clock.reclaim(now, &mut self.replica, budget) } else { 0 };
+        keys + self.requests.expire_fields(now, &mut self.clock, &mut self.replica, budget)
     }
 
     /// Proposes a directory command and returns its log index. If the log is full, the caller must retry.

@@ -23,6 +23,7 @@ use haystack_wire::message::flush::covers;
 
 use super::blocked::Blocked;
 use super::context::Context;
+use super::expirer::Turn;
 use super::reads::{Read, Reads, Target};
 use super::waiting::Waiting;
 use super::{Machine, Out, ReplyTo};
@@ -458,7 +459,7 @@ impl Latches {
                         place.grant(cx.now, hold);
                         let time = cx.clock.time(cx.now, cx.replica);
                         let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
-                        blocked.serve_read(cx, waiting, read, time);
+                        blocked.serve_read(cx, waiting, read, time, Turn::Granted);
                     } else {
                         place.grant(cx.now, Hold::Renewable);
                         place.granted_at = Some(applied);

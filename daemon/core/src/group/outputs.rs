@@ -216,7 +216,13 @@ impl Group {
             let chain = self.replica.broadcast.chain(index + 1).unwrap_or_default();
             let digest = self.replica.machine.digest();
             let large_locks = self.store().map(|store| store.large_commits().locks()).unwrap_or_default();
-            let entry = Applied { index, kind, chain, digest, body, large_locks };
+            let locked_deadlines = self.store().into_iter().flat_map(|store| {
+                large_locks.keys().flat_map(|key| {
+                    store.fields().deadlines(key).map(|(deadline, subkey)| ((key.clone(), subkey), deadline))
+                })
+            });
+            let locked_deadlines = locked_deadlines.collect();
+            let entry = Applied { index, kind, chain, digest, body, large_locks, locked_deadlines };
             sink.push_back(Out::Applied(self.id(), entry));
         }
     }

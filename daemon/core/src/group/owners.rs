@@ -124,6 +124,7 @@ impl Uses {
             | Call::SetOrigin { .. }
             | Call::EndSession { .. }
             | Call::TrimHistory
+            | Call::ExpireFields(_)
             | Call::Evict(_) => Self::default(),
         }
     }

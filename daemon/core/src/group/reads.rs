@@ -91,6 +91,16 @@ pub(super) struct ListOptions {
 }
 
 impl Target {
+    /// The keys that the read names.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        let (key, keys) = match self {
+            Self::Get(key) => (Some(key), &[][..]),
+            Self::Items(keys) | Self::Fetch(keys, _) => (None, &keys[..]),
+            _ => (None, &[][..]),
+        };
+        key.into_iter().chain(keys.iter().map(|wanted| &wanted.key))
+    }
+
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Get(key) => key.len(),

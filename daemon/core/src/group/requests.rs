@@ -1,5 +1,6 @@
 //! Client requests at a replica, from admission to reply.
 
+mod fields;
 mod mutations;
 mod scopes;
 
@@ -25,6 +26,7 @@ use haystack_wire::time::earliest;
 use super::blocked::Blocked;
 use super::context::Context;
 use super::evictor::idle_time;
+use super::expirer::Expirer;
 use super::guards::Guards;
 use super::latches::{Attempt, Latches, Work, Writer, resubmit};
 use super::lock_queues::LockQueues;
@@ -127,6 +129,7 @@ pub(super) struct Requests {
     pub(super) reads: Reads,
     waiting: Waiting,
     blocked: Blocked,
+    pub(super) expirer: Expirer,
     /// `None` unless a writer has recently held or waited for a key.
     latches: Option<Box<Latches>>,
     /// `None` once the entries that guards were checked against are applied.
@@ -155,6 +158,7 @@ impl Requests {
             reads,
             waiting,
             blocked,
+            expirer: Expirer::default(),
             latches: None,
             guards: None,
             waits,
@@ -316,7 +320,7 @@ impl Requests {
             KeyRequest::Fetch { is_peek: true, keys, selections } if cx.replica.is_settled() => {
                 let time = cx.clock.time(cx.now, cx.replica);
                 let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
-                self.blocked.serve_read(cx, &mut self.waiting, read, time);
+                self.serve_read(cx, read, time);
             }
             KeyRequest::Take { latch, hold, keys, selections }
                 if self.latches.as_ref().is_none_or(|latches| latches.may_take(latch, &keys)) =>
@@ -733,7 +737,7 @@ impl Requests {
             match read.target {
                 Target::Latch(latch) => self.latches.iter_mut().for_each(|latches| latches.confirm(latch)),
                 Target::Scopes(latch, since) => self.answer_check(cx, &read, latch, since),
-                _ => self.blocked.serve_read(cx, &mut self.waiting, read, time),
+                _ => self.serve_read(cx, read, time),
             }
         }
         self.reads.reuse(asked.reads);
@@ -867,6 +871,7 @@ impl Requests {
     pub(super) fn refuse_waiting(&mut self, replica: &Replica, why: &Refusal, sink: &mut Sink) {
         // Another leader may replace the unapplied entries.
         self.guards = None;
+        self.expirer = Expirer::default();
         for attempt in self.latches.take().into_iter().flat_map(|latches| latches.into_attempts()) {
             replica.refuse(attempt.reply_to, attempt.id, why.clone(), sink);
         }

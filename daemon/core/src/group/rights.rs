@@ -75,6 +75,7 @@ fn returns_values(call: &Bytes) -> bool {
             | Call::SetOrigin { .. }
             | Call::EndSession { .. }
             | Call::TrimHistory
+            | Call::ExpireFields(_)
             | Call::Evict(_),
         )
         | Err(_) => false,

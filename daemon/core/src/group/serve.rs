@@ -130,7 +130,14 @@ pub(super) fn evaluate(
         {
             bounded(
                 fetches
-                    .answer(store, at, keys, observe(store, keys, selections, time)?, selections, downloads)
+                    .answer(
+                        store,
+                        (at, time),
+                        keys,
+                        observe(store, keys, selections, time)?,
+                        selections,
+                        downloads,
+                    )
                     .ok_or(Unserved::Busy)?,
             )
         }

@@ -153,6 +153,8 @@ pub struct Applied {
     pub body: Bytes,
     /// The keys that large commits have locked after the entry, or that have hidden rows and no holder.
     pub large_locks: BTreeMap<Bytes, Option<TransactionId>>,
+    /// The deadlines of the fields of those keys, by key and subkey.
+    pub locked_deadlines: BTreeMap<(Bytes, Bytes), u64>,
 }
 
 /// Why a replica cannot be trusted to serve.

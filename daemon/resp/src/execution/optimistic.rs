@@ -431,6 +431,7 @@ impl Txn {
         }
         let level = *cx.backend.level.read();
         self.inputs.limits.allows_field_lists = level.has(Feature::FieldLists);
+        self.inputs.limits.allows_field_expiry = level.has(Feature::FieldExpiry);
         // Undeclared keys and mailboxes may lie elsewhere too. The commit then fails at once, and the commands copy instead.
         self.inputs.limits.allows_moves |=
             level.has(Feature::Adoption) && !self.inputs.spans_partitions(cx.backend);

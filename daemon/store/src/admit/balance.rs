@@ -17,9 +17,10 @@ use bytes::Bytes;
 use haystack_wire::codec::VARINT_MAX;
 use haystack_wire::layout::size::Size;
 use haystack_wire::message::blind_write::BlindWrite;
-use haystack_wire::message::rows::{Base, Edit, Type};
+use haystack_wire::message::rows::{Base, Edit, Index, Type};
 
 use super::{Admitter, bytes_of, record_bytes};
+use crate::field_rows::deadline_key;
 use crate::layout::Collection;
 use crate::tables::Table;
 
@@ -27,6 +28,8 @@ use crate::tables::Table;
 const ROW_OVERHEAD: u64 = Size::of_row(VARINT_MAX / 2, 0, 0).unpacked();
 /// The most bytes in a stored head apart from its metadata.
 const HEAD_BYTES: u64 = 35;
+/// The most bytes in the rows of a field's deadline, apart from the field's subkey.
+const DEADLINE_BYTES: u64 = 26;
 
 /// Some records and rows. Rows are kept apart, because blocks save most of their memory.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,8 +50,11 @@ impl Amount {
         Self::of_bytes(record_bytes(key, &[]) + record_bytes(key, metadata) + HEAD_BYTES)
     }
 
-    fn of_row(subkey: &[u8], value: Option<&[u8]>) -> Self {
-        let rows = value.map(|value| Size::of_record(subkey.len(), value.len()));
+    fn of_row(index: Index, subkey: &[u8], value: Option<&[u8]>) -> Self {
+        // A deadline takes two rows. All count alike, so that a full store can still renew them.
+        let deadline = Size { records: 2, bytes: 2 * subkey.len() as u64 + DEADLINE_BYTES };
+        let size = |value: &[u8]| Size::of_record(subkey.len(), value.len());
+        let rows = value.map(|value| if index == Index::Deadlines { deadline } else { size(value) });
         Self { other_bytes: 0, rows: rows.unwrap_or_default() }
     }
 
@@ -58,7 +64,7 @@ impl Amount {
 
     /// The most that an edit can add.
     pub(super) fn of_edit(key: &[u8], edit: &Edit) -> Self {
-        let rows = edit.rows.iter().map(|row| Self::of_row(&row.subkey, row.value.as_deref()));
+        let rows = edit.rows.iter().map(|row| Self::of_row(row.index, &row.subkey, row.value.as_deref()));
         rows.fold(Self::of_head(key, &edit.metadata), Add::add)
     }
 
@@ -151,7 +157,12 @@ impl Admitter<'_> {
         let rows = self.keys.rows.table(Table::Rows);
         let distinct: BTreeSet<_> = edit.rows.iter().map(|row| (row.index, &row.subkey)).collect();
         let replaced = distinct.into_iter().map(|(index, subkey)| {
-            Amount::of_row(subkey, rows.get(&old.id.row_key(index, subkey)).map(|row| row.value))
+            let key = if index == Index::Deadlines {
+                deadline_key(old.id, subkey)
+            } else {
+                old.id.row_key(index, subkey)
+            };
+            Amount::of_row(index, subkey, rows.get(&key).map(|row| row.value))
         });
         (added, replaced.fold(Amount::of_head(key, &old.head.metadata), Add::add))
     }

@@ -22,6 +22,7 @@ use haystack_wire::slot::slot_of;
 use super::balance::Amount;
 use super::edits::move_sources;
 use super::{Admitted, Admitter, Request, cached_len, check_len, record_bytes};
+use crate::fields::Fields;
 use crate::keyspace::{Remotes, local_keys, remotes};
 use crate::limits::REPLY_OVERHEAD;
 use crate::pending::{Admission, Pending};
@@ -133,6 +134,7 @@ impl Admitter<'_> {
             | Call::SetOrigin { .. }
             | Call::EndSession { .. }
             | Call::TrimHistory
+            | Call::ExpireFields(_)
             | Call::Evict(_) => {
                 return Err(Refusal::Forbidden);
             }
@@ -177,7 +179,9 @@ impl Admitter<'_> {
             write.iter().flat_map(|(name, value)| value.into_iter().chain([name])).max_by_key(|it| it.len());
         self.check_sizes(key, longest.map(|word| &word[..]))?;
         let grown = Amount::of_blind_write(write).unpacked();
-        if self.keys.locks().is_locked(key) || !self.fits(grown, 0, pending) {
+        let has_deadlines =
+            Fields(&self.keys.rows).hash(key).is_some() && !mutated!(self.limits(), HsetKeepsDeadline);
+        if has_deadlines || self.keys.locks().is_locked(key) || !self.fits(grown, 0, pending) {
             return Err(Refusal::Declined(Decline::BlindWrite));
         }
         Ok(Admitted::Append(Admission {

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::layout::part::{copied_indexes, copied_prefix, stored_subkey};
 use haystack_wire::message::backup::RowPage;
-use haystack_wire::message::data::{Item, Listed};
+use haystack_wire::message::data::{Expiry, Item, Listed};
 use haystack_wire::message::rows::Row;
 
 use super::{Backup, PageBuffer, Received};
+use crate::field_rows::{deadline_key, remaining};
 use crate::frozen::merged;
 use crate::layout::{Collection, CollectionId};
 use crate::limits::BYTES_PER_SKIP;
@@ -85,7 +86,7 @@ impl Backup {
         after: Option<&[u8]>,
         buffer: &mut PageBuffer,
     ) -> RowPage {
-        let Collection { id, head, .. } = collection;
+        let Collection { id, head, first_deadline, .. } = collection;
         let kind = head.kind;
         let after = after.map(|subkey| stored_subkey(kind, subkey));
         let indexes = copied_indexes(kind).iter().filter(|index| after.is_none_or(|(of, _)| of <= **index));
@@ -103,7 +104,8 @@ impl Backup {
         };
         let mut rows = indexes.flat_map(rows_in).peekable();
         buffer.spent += head.metadata.len();
-        let mut page = RowPage { kind: head.kind, metadata: head.metadata, rows: Vec::new(), next: None };
+        let mut page =
+            RowPage { kind, metadata: head.metadata, rows: Vec::new(), deadlines: Vec::new(), next: None };
         while let Some((mark, row)) = rows.next() {
             let subkey = &row.key[id_bytes..];
             let subkey =
@@ -112,7 +114,12 @@ impl Backup {
             if self.includes(&row) || mutated!(self, BackupRowsUnfrozen) {
                 // The collection's ID is not counted, so that a restored cluster divides its dump into the same parts.
                 buffer.spent += subkey.len() + row.value.len();
-                page.rows.push(Row { subkey: buffer.copy(subkey), value: buffer.value(&row) });
+                let subkey = buffer.copy(subkey);
+                if let Some(expiry) = first_deadline.and_then(|_| self.field_expiry(trees, id, &subkey)) {
+                    buffer.spent += subkey.len() + size_of::<Expiry>();
+                    page.deadlines.push((subkey.clone(), expiry));
+                }
+                page.rows.push(Row { subkey, value: buffer.value(&row) });
             }
             if buffer.is_full() {
                 page.next = rows.peek().map(|_| Bytes::copy_from_slice(subkey));
@@ -120,6 +127,13 @@ impl Backup {
             }
         }
         page
+    }
+
+    /// The expiry that a field of a hash had at the freeze, if any.
+    fn field_expiry(&self, trees: &Trees, id: CollectionId, subkey: &[u8]) -> Option<Expiry> {
+        let key = deadline_key(id, subkey);
+        let live = || trees.table(Table::Rows).get(&key).filter(|row| self.includes(row));
+        self.rows.main().get(&key).or_else(live).map(|row| remaining(row.value, self.time))
     }
 }
 

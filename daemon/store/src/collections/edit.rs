@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use haystack_instrument::mutation::mutate;
+use haystack_wire::layout::hash;
 use haystack_wire::message::data::Change;
 use haystack_wire::message::rows::{Base, Edit, Head, Index, RowState, Type};
 use haystack_wire::slot::slot_of;
 
 use super::garbage::cost;
 use super::{Collections, Editor, PREFETCHED_ROWS};
+use crate::fields::set_scheduled;
 use crate::layout::{Collection, CollectionId};
 use crate::rows::Rows;
 use crate::rows::mutations::miscount;
@@ -29,6 +31,7 @@ impl Editor {
         });
         let before = cost(collection.rows(), collection.head.bytes);
         rows.stats.rows_changed += edit.rows.len() as u64;
+        let mut has_deadlines = collection.first_deadline.is_some();
         let mut keys = Vec::new();
         for batch in edit.rows.chunks(PREFETCHED_ROWS) {
             keys.clear();
@@ -37,9 +40,22 @@ impl Editor {
             if !matches!(edit.kind, Type::List | Type::Stream) && !rows.table(Table::Rows).is_sequential() {
                 Collections(rows).prefetch_rows(&keys);
             }
-            keys.iter()
-                .zip(batch)
-                .for_each(|(key, row)| Self::edit_row(rows, &mut collection.head, key, row));
+            for (key, row) in keys.iter().zip(batch) {
+                if row.index != Index::Deadlines {
+                    Self::edit_row(rows, &mut collection.head, key, row);
+                } else if edit.kind == Type::Hash {
+                    self.set_deadline(
+                        rows,
+                        &mut collection,
+                        &row.subkey,
+                        hash::expiry_of(row.value.as_deref()),
+                    );
+                    has_deadlines = true;
+                }
+            }
+        }
+        if has_deadlines {
+            Self::reschedule(rows, key, &mut collection);
         }
         collection.head.metadata = edit.metadata.clone();
         rows.set_row(Table::Heads, key, Some(&collection.encode()));
@@ -57,6 +73,7 @@ impl Editor {
             id: CollectionId { slot: slot_of(key), number },
             head: Head { kind, metadata: Bytes::new(), names: 0, order: 0, bytes: 0 },
             is_displaced: false,
+            first_deadline: None,
             hidden: None,
         }
     }
@@ -81,6 +98,14 @@ impl Editor {
         collection.is_displaced = slot != collection.id.slot;
         rows.trees.tree_mut(Some(Table::Rows)).assign(collection.id, slot);
         rows.set_row(Table::Heads, key, Some(&collection.encode()));
+        mutate!(rows.limits, RenameLosesSchedule => return);
+        set_scheduled(rows, key, collection.first_deadline, true);
+    }
+
+    /// Takes its collection from a key, and leaves the rows as they are.
+    pub(crate) fn detach(rows: &mut Rows, key: &[u8], collection: &Collection) {
+        rows.set_row(Table::Heads, key, None);
+        set_scheduled(rows, key, collection.first_deadline, false);
     }
 
     /// Gives each key whose edit has a [source](Base::source) the head of that source, if it is among the `replaced` keys.
@@ -98,9 +123,7 @@ impl Editor {
             let Some(source) = edit.base.source() else { continue };
             let is_reachable = matches!(edit.base, Base::Adopted(_)) || slot_of(source) == slot_of(key);
             let moved = Collections(rows).get(source).filter(|_| is_reachable && replaced.contains(source));
-            if moved.is_some() {
-                rows.set_row(Table::Heads, source, None);
-            }
+            moved.iter().for_each(|moved| Self::detach(rows, source, moved));
             moves.push((key, moved));
         }
         for (key, moved) in moves {

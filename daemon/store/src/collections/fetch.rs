@@ -11,7 +11,8 @@ use haystack_wire::message::fetch::{Pinning, Selector};
 use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Selection, Type};
 
 use super::{Collections, PREFETCHED_ROWS, Visible};
-use crate::layout::Collection;
+use crate::field_rows::{deadline_key, remaining};
+use crate::layout::{Collection, RowKey};
 use crate::tables::Table;
 use crate::tree::Record;
 
@@ -83,12 +84,43 @@ struct Reading<'a> {
     /// For each index, the rank of its first row among the rows of all collections.
     starts: [Option<u64>; 2],
     found: Vec<Found>,
+    /// The time from which the deadlines of fields are measured.
+    time: u64,
 }
 
 impl Reading<'_> {
     fn start(&mut self, index: Index) -> u64 {
-        *self.starts[index as usize]
+        *self.starts[index.position()]
             .get_or_insert_with(|| self.rows.rank(&self.collection.id.row_key(index, &[])))
+    }
+
+    /// Whether the index holds deadlines, which clients see in another form than the stored one.
+    const fn has_deadlines(&self, index: Index) -> bool {
+        self.collection.first_deadline.is_some() && !matches!(index, Index::Names)
+    }
+
+    const fn indexes(&self) -> [Index; 2] {
+        if self.has_deadlines(Index::Deadlines) { Type::Hash.indexes() } else { Index::ALL }
+    }
+
+    fn row_key(&self, index: Index, subkey: &[u8]) -> RowKey {
+        let id = self.collection.id;
+        if self.has_deadlines(index) { deadline_key(id, subkey) } else { id.row_key(index, subkey) }
+    }
+
+    fn deadline_value(&self, stored: &[u8]) -> Bytes {
+        hash::deadline_value(remaining(stored, self.time)).unwrap_or_default()
+    }
+
+    /// Reads one row, and returns whether it exists.
+    fn row(&mut self, index: Index, subkey: &Bytes, budget: &mut FetchBudget) -> bool {
+        let row = self.rows.get(&self.row_key(index, subkey));
+        if budget.charge(subkey.len() + row.map_or(0, |row| row.value.len())) {
+            let is_deadline = self.has_deadlines(index);
+            let value = row.map(|row| if is_deadline { self.deadline_value(row.value) } else { row.share() });
+            self.found.push(Found::Row(RowState { index, subkey: subkey.clone(), value }));
+        }
+        row.is_some()
     }
 
     /// Reads what a selection requires, and passes on the spans to read ahead.
@@ -96,15 +128,17 @@ impl Reading<'_> {
         let further = selection.ahead.into();
         match selection.select {
             Select::Row { index, ref subkey } => {
-                let row = self.rows.get(&self.collection.id.row_key(index, subkey));
-                if budget.charge(subkey.len() + row.map_or(0, |row| row.value.len())) {
-                    let value = row.map(|row| row.share());
-                    self.found.push(Found::Row(RowState { index, subkey: subkey.clone(), value }));
+                // Most commands that write a field need its deadline too, which would cost them another round.
+                if self.row(index, subkey, budget)
+                    && index == Index::Names
+                    && self.has_deadlines(Index::Deadlines)
+                {
+                    self.row(Index::Deadlines, subkey, budget);
                 }
             }
             Select::Rank { index, ref subkey } => {
                 if budget.charge(subkey.len()) {
-                    let rank = self.rows.rank(&self.collection.id.row_key(index, subkey)) - self.start(index);
+                    let rank = self.rows.rank(&self.row_key(index, subkey)) - self.start(index);
                     self.found.push(Found::Rank { index, subkey: subkey.clone(), rank });
                     ahead(Span { index, from: End::Front, skip: rank, count: further });
                 }
@@ -123,7 +157,7 @@ impl Reading<'_> {
                 let head = &self.collection.head;
                 let rows = self.collection.rows();
                 if rows <= PREVIEW_ROWS_MAX && head.bytes <= PREVIEW_BYTES_MAX && head.kind != Type::Stream {
-                    for index in Index::ALL {
+                    for index in self.indexes() {
                         ahead(Span { index, from: End::Front, skip: 0, count: head.rows(index) });
                     }
                 } else if head.kind == Type::List {
@@ -216,8 +250,11 @@ impl Reading<'_> {
             }
         };
         if !records.is_empty() {
-            let prefix = self.collection.id.first_key().len();
-            self.found.push(Found::Rows { index, first, rows: to_rows(&records, prefix) });
+            let mut rows = to_rows(&records, self.row_key(index, &[]).len());
+            if self.has_deadlines(index) {
+                rows.iter_mut().for_each(|row| row.value = self.deadline_value(&row.value));
+            }
+            self.found.push(Found::Rows { index, first, rows });
         }
     }
 }
@@ -248,11 +285,13 @@ fn pinned_versions(selections: &[Selector]) -> BTreeMap<u32, LogIndex> {
 
 impl Collections<'_> {
     /// An excerpt of each collection among `keys`, whose states are `observed`. A pinned state replaces the current one.
+    /// The deadlines of fields are measured from `time`.
     pub fn excerpts(
         self,
         keys: &[Wanted],
         observed: &mut [Observed],
         selections: &[Selector],
+        time: u64,
         budget: &mut FetchBudget,
     ) -> Vec<Excerpt> {
         let mut readings = Vec::new();
@@ -261,7 +300,7 @@ impl Collections<'_> {
         for (key, (wanted, observed)) in (0..).zip(keys.iter().zip(observed)) {
             let table = self.0.table(Table::Rows);
             let pinned = versions.get(&key).and_then(|index| pins.get(table, &wanted.key, *index));
-            let (rows, collection) = if let Some((item, collection, rows)) = pinned {
+            let (rows, mut collection) = if let Some((item, collection, rows)) = pinned {
                 *observed = Observed::Present(item.clone());
                 (Visible::pinned(table, rows), collection.clone())
             } else if matches!(observed, Observed::Present(item) if item.value.is_empty())
@@ -273,9 +312,10 @@ impl Collections<'_> {
             } else {
                 continue;
             };
+            collection.head.order = collection.visible_order();
             budget.first_limit =
                 budget.first_limit.saturating_sub(FRAMING_BYTES + collection.head.encoded_len());
-            readings.push(Reading { rows, key, collection, starts: [None; 2], found: Vec::new() });
+            readings.push(Reading { rows, key, collection, starts: [None; 2], found: Vec::new(), time });
         }
         budget.limit = budget.limit.min(budget.first_limit);
         let ahead = self.read_required(&mut readings, selections, budget);

@@ -40,7 +40,7 @@ impl Editor {
     #[inline(never)]
     pub(crate) fn retire(&mut self, rows: &mut Rows, key: &[u8]) {
         let Some(collection) = Collections(rows).get(key) else { return };
-        rows.set_row(Table::Heads, key, None);
+        Self::detach(rows, key, &collection);
         if collection.is_displaced {
             // Garbage has no key, so the rows follow the slot of their ID again, as their row of `Table::Garbage` does.
             rows.trees.tree_mut(Some(Table::Rows)).assign(collection.id, collection.id.slot);

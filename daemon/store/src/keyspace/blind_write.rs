@@ -22,8 +22,11 @@ impl Keyspace {
         // The new elements must not join those of a key that has expired or been flushed.
         let deadline = self.free_if_expired(key);
         let old = self.collections().get(key);
+        // A field that is overwritten must lose its deadline, and counts as new if that has passed. A transaction does both.
+        let has_deadlines =
+            |old: &Collection| old.first_deadline.is_some() && !mutated!(self.rows.limits, HsetKeepsDeadline);
         let is_suitable = match &old {
-            Some(old) => old.head.kind == write.kind() && old.hidden.is_none(),
+            Some(old) => old.head.kind == write.kind() && old.hidden.is_none() && !has_deadlines(old),
             None => self.rows.records().get(key).is_none(),
         };
         if !is_suitable && !mutated!(self.rows.limits, BlindWriteIgnoresType) {

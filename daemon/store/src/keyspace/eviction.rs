@@ -8,7 +8,6 @@
 //! rules, a split or a restart, a replica counts its evictable keys again. It takes uncounted keys to be evictable
 //! meanwhile, so that writes wait instead of failing.
 
-use bytes::Bytes;
 use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::message::caches::{VICTIMS_MAX, Victim};
 use haystack_wire::message::data::{Action, Change, Feed, Transaction};
@@ -20,6 +19,7 @@ use super::expiry::FREE_KEY_BYTES;
 use crate::caches::{Caches, Stretch, Weight};
 use crate::rows::mutations;
 use crate::tree::Record;
+use crate::watches::EVICTED;
 
 /// The candidates that are compared for each victim, and in all at least.
 const CANDIDATES_PER_VICTIM: u64 = 5;
@@ -31,8 +31,6 @@ const RUN_MAX: u64 = 64;
 const RUNS: u64 = 24;
 /// Victims that are prefetched together. Their memory must fit the first-level cache.
 const PREFETCHED_MAX: usize = 32;
-/// The payload that tells an eviction from an expiry in [`Feed::Expiries`].
-const EVICTED: Bytes = Bytes::from_static(b"e");
 
 /// An even sample of about `wanted` keys in runs of `run`, or all of them if there are no more. Each comes with its stretch.
 fn sample<'a, 's>(

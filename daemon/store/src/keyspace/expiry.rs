@@ -5,7 +5,7 @@ use haystack_instrument::mutation::mutate;
 use haystack_wire::message::data::{Expiry, Feed, KEYS_MAX};
 
 use super::Keyspace;
-use crate::deadlines::set_expiry;
+use crate::deadlines::{TIMER_HORIZON, set_expiry};
 use crate::origin::Origin;
 use crate::tables::{Table, leading_number};
 use crate::tree::{COPIED_MAX, Key};
@@ -15,8 +15,6 @@ use crate::watches::Happened;
 const FREE_MAX: usize = 1024;
 // The watch history numbers an entry's changes in 16 bits. Each key of a transaction can expire and then be set.
 const _: () = assert!(2 * KEYS_MAX + FREE_MAX <= u16::MAX as usize);
-/// Deadlines more than a year ahead get no timer yet, because timers count nanoseconds and could overflow.
-const TIMER_HORIZON: u64 = 365 * 24 * 3600 * 1_000_000;
 /// A log entry stops freeing expired keys once their total length reaches this, so that its changes fit in one reply to
 /// a watcher.
 pub(super) const FREE_KEY_BYTES: usize = 64 * 1024;
@@ -38,6 +36,7 @@ impl Keyspace {
             && (!self.recorder.subscriptions.is_empty()
                 || Table::TIMED.iter().any(|table| self.rows.table(*table).len() > 0)
                 || self.has_collections() && self.collections().garbage() > 0
+                || self.rows.table(Table::FieldSchedule).len() > 0
                 || self.is_flushing()
                 || self.rows.table(Table::Feeds).len() > 0
                 || self.rows.table(Table::Parts).len() > 0)

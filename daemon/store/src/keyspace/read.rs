@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::client::{Pair, Versioned};
-use haystack_wire::message::data::{Date, Item, Listed, Observed};
+use haystack_wire::message::data::{Date, DueFields, Item, Listed, Observed};
 use haystack_wire::message::tracking::CachedKey;
 
 use super::Keyspace;
@@ -26,6 +26,8 @@ pub enum Obstacle {
     EarlierLock(Bytes, LogIndex),
     /// A key's deadline has passed, but it expires only once an entry with this time stamp is decided.
     Clock(u64),
+    /// The deadlines of these fields have passed, but they expire only once an entry removes them.
+    Fields(Vec<DueFields>),
 }
 
 /// The result of reading one page of keys.

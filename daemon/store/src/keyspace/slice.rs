@@ -344,7 +344,7 @@ impl Slice<'_> {
             return true;
         }
         if slot_of(key) == slot_of(source) {
-            self.keys.rows.set_row(Table::Heads, source, None);
+            Editor::detach(&mut self.keys.rows, source, &from);
             self.keys.editor.retire(&mut self.keys.rows, key);
             Editor::attach(&mut self.keys.rows, key, from);
             return true;
@@ -358,8 +358,14 @@ impl Slice<'_> {
             };
             found.iter().map(state).collect()
         };
+        let has_deadlines = from.first_deadline.is_some();
         self.edit(source, from, states(false));
         self.edit(key, to, states(true));
+        // The rows of the deadlines have moved as they are stored, so the edit has not recognized them.
+        if has_deadlines && let Some(mut hash) = self.collection(key) {
+            Editor::reschedule(&mut self.keys.rows, key, &mut hash);
+            self.keys.rows.set_row(Table::Heads, key, Some(&hash.encode()));
+        }
         is_done
     }
 }

@@ -72,10 +72,14 @@ impl Store {
                 Ok(()) => self.keys.recorder.subscribe(&self.keys.rows, &pattern, from).into(),
                 Err(refusal) => self.keys.rows.refuse_slot(refusal),
             },
-            // The leader proposes the next five calls itself, so their outcome is unused.
+            // The leader proposes the next six calls itself, so their outcome is unused.
             Call::SetOrigin { .. } => Outcome::SessionExpired,
             Call::Evict(victims) => {
                 self.keys.evict(&victims);
+                Outcome::SessionExpired
+            }
+            Call::ExpireFields(hashes) => {
+                self.keys.expire_fields(&hashes);
                 Outcome::SessionExpired
             }
             Call::TrimHistory => {

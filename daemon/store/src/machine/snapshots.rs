@@ -9,7 +9,7 @@ use haystack_wire::message::snapshot::Part;
 use super::Store;
 use crate::frozen::{
     Chunk, ENCODED_OVERHEAD, FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, Frozen,
-    FrozenId, HAS_ORIGIN,
+    FrozenId, HAS_FIELD_SCHEDULE, HAS_ORIGIN,
 };
 use crate::limits::RECORD_OVERHEAD;
 use crate::tables::Table;
@@ -113,7 +113,9 @@ impl Store {
         let rows = &self.keys.rows;
         if self.keys.is_flushing() {
             FORMAT_FLUSHES
-        } else if Table::LEVEL_5.iter().any(|table| rows.table(*table).len() > 0) {
+        } else if Table::LEVEL_5.iter().any(|table| rows.table(*table).len() > 0)
+            || self.fields().is_any_scheduled()
+        {
             FORMAT_LARGE
         } else if self.keys.has_collections() || rows.table(Table::Feeds).len() > 0 {
             FORMAT_COLLECTIONS
@@ -135,7 +137,9 @@ impl Store {
             added.iter().for_each(|table| put_varint(header, rows.table(*table).len()));
             tables += added.len();
         };
-        let mut header = vec![format | if rows.origin.is_used() { HAS_ORIGIN } else { 0 }];
+        let origin = if rows.origin.is_used() { HAS_ORIGIN } else { 0 };
+        let field_schedule = if self.fields().is_any_scheduled() { HAS_FIELD_SCHEDULE } else { 0 };
+        let mut header = vec![format | origin | field_schedule];
         rows.group.encode(&mut header);
         rows.first.encode(&mut header);
         rows.last.encode(&mut header);
@@ -153,6 +157,9 @@ impl Store {
         }
         if format >= FORMAT_LARGE {
             put_counts(&mut header, &Table::LEVEL_5);
+        }
+        if field_schedule != 0 {
+            put_counts(&mut header, &[Table::FieldSchedule]);
         }
         rows.tombstones.encode(&mut header);
         Frozen::new(FrozenId { index, digest: self.digest() }, rows.group, header, tables)

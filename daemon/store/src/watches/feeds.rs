@@ -51,14 +51,17 @@ const NUMBER_BYTES: usize = 8;
 /// The longest key that fits into a row's key, after the log index and the feed.
 const KEY_BYTES_MAX: usize = KEY_LIMIT - NUMBER_BYTES - 1;
 
+/// The payload that tells an eviction from an expiry in [`Feed::Expiries`].
+pub(crate) const EVICTED: Bytes = Bytes::from_static(b"e");
+
 pub(super) fn feed_of(row_key: &[u8]) -> Option<Feed> {
     Feed::ALL.get(usize::from(*row_key.get(NUMBER_BYTES)?)).copied()
 }
 
 pub(super) fn feed_event(row: &Record<'_>, long: Option<Bytes>) -> Event {
     let kind = match feed_of(&row.key) {
-        Some(Feed::Expiries) if row.value.len() > NUMBER_BYTES => EventKind::Deleted,
-        Some(Feed::Expiries) => EventKind::Expired,
+        Some(Feed::Expiries) if row.value.get(NUMBER_BYTES..) == Some(&EVICTED[..]) => EventKind::Deleted,
+        Some(Feed::Expiries) if row.value.len() <= NUMBER_BYTES => EventKind::Expired,
         _ => EventKind::Put(long.unwrap_or_else(|| row.share().slice(NUMBER_BYTES.min(row.value.len())..))),
     };
     Event { key: Table::Feeds.user_key(&row.key).to_vec().into(), version: row.version, kind }

@@ -15,6 +15,7 @@ mod contention;
 mod databases;
 mod diagnosis;
 mod differential;
+mod field_expiry;
 mod flushes;
 mod grants;
 mod host_password;

@@ -3,6 +3,7 @@
 mod blind_write;
 mod calls;
 pub(crate) mod collections;
+mod fields;
 mod flush;
 pub(crate) mod large;
 pub(crate) mod transaction;
@@ -90,6 +91,9 @@ pub(crate) struct Rare {
     /// Sessions closed by their clients.
     pub(crate) sessions_closed: u64,
     pub(crate) keys_expired: u64,
+    pub(crate) fields_expired: u64,
+    /// The most fields that one entry has removed one by one.
+    pub(crate) largest_expiry: u64,
     pub(crate) keys_evicted: u64,
     pub(crate) keys_flushed: u64,
     /// Blind writes that changed their key.

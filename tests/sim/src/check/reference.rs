@@ -97,6 +97,7 @@ impl ReferenceLog {
                 EntryKind::Command if group != GroupId::DIRECTORY => {
                     self.model.apply(&entry.body);
                     self.model.follow_large_locks(index.0, &entry.large_locks)?;
+                    self.model.follow_locked_deadlines(&entry.locked_deadlines);
                 }
                 EntryKind::Command => {}
             }

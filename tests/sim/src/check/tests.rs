@@ -296,8 +296,15 @@ fn position_check_finds_reordered_cas() {
 
 /// Applies one entry with a fixed state digest.
 fn apply(references: &mut ReferenceLogs, group: u32, index: u64, kind: EntryKind, body: Bytes) -> Check {
-    let entry =
-        Applied { index: LogIndex(index), kind, chain: index, digest: 7, body, large_locks: [].into() };
+    let entry = Applied {
+        index: LogIndex(index),
+        kind,
+        chain: index,
+        digest: 7,
+        body,
+        large_locks: [].into(),
+        locked_deadlines: [].into(),
+    };
     references.applied("somebody", GroupId(group), &entry)
 }
 

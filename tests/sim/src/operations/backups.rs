@@ -31,6 +31,13 @@ const RESTORED_TTL_MS: u64 = 3_600_000;
 /// The share of backups whose client is far away, in parts per million.
 const DISTANT: Ppm = 250_000;
 
+/// A collection in which every field that expires has the time to live of restored keys.
+fn as_restored(collection: &Part) -> Part {
+    let mut restored = collection.clone();
+    restored.deadlines.values_mut().for_each(|it| *it = Expiry::of(Some(RESTORED_TTL_MS), it.date()));
+    restored
+}
+
 /// A complete backup.
 #[derive(Debug, Default)]
 pub(crate) struct File {
@@ -63,7 +70,7 @@ impl File {
                 let edit = Edit { kind: part.kind, base: Base::Own, metadata: part.metadata, expiry, rows };
                 all([op(key, Action::Edit(Box::new(edit)))])
             };
-            collection.clone().split().into_iter().map(of_part).collect()
+            as_restored(collection).split().into_iter().map(of_part).collect()
         };
         self.items.iter().map(of_key).collect()
     }
@@ -74,9 +81,9 @@ impl File {
         let newest = versions.map(|version| version.index).max();
         for key in self.items.keys().chain(restored.items.keys()) {
             let [old, new] = [self, restored].map(|file| {
-                file.items
-                    .get(key)
-                    .map(|item| (&item.value, item.ttl_ms.is_some(), file.collections.get(key)))
+                file.items.get(key).map(|item| {
+                    (&item.value, item.ttl_ms.is_some(), file.collections.get(key).map(as_restored))
+                })
             });
             ensure!(old == new, Cut, "{key:?} was saved as {old:?}, and restored as {new:?}");
             let version = restored.items[key].version;
@@ -97,10 +104,12 @@ impl File {
     fn add_part(&mut self, listed: Listed, part: Part) -> Check {
         let key = &listed.key;
         let is_last = part.is_last;
-        let mut rows = self.collections.remove(key).map(|earlier| earlier.rows).unwrap_or_default();
+        let earlier = self.collections.remove(key).map(|earlier| (earlier.rows, earlier.deadlines));
+        let (mut rows, mut deadlines) = earlier.unwrap_or_default();
         ensure!(part.offset == rows.len() as u64, Cut, "a backup has the parts of {key:?} out of order");
         rows.extend(part.rows);
-        self.collections.insert(key.clone(), Part { offset: 0, rows, ..part });
+        deadlines.extend(part.deadlines);
+        self.collections.insert(key.clone(), Part { offset: 0, rows, deadlines, ..part });
         if is_last { self.add_item(listed) } else { Ok(()) }
     }
 }

@@ -4,8 +4,8 @@ use std::pin::Pin;
 
 use super::connection::Connection;
 use super::{
-    Gateways, caches, changes, dependencies, flushes, groups, listings, lock_flushes, messages, models,
-    notifications, policies, queues, wakeups, workloads,
+    Gateways, caches, changes, dependencies, fields, flushes, groups, listings, lock_flushes, messages,
+    models, notifications, policies, queues, wakeups, workloads,
 };
 use crate::check::Check;
 use crate::scenario::gateways::Workload;
@@ -46,6 +46,7 @@ pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<>
         Workload::Messages => roles![messages::subscribe, messages::publish],
         Workload::Caches => roles![caches::read, caches::write],
         Workload::Listings => roles![listings::list, listings::write, listings::list],
+        Workload::Fields => roles![fields::work].repeat(connections.div_ceil(2)),
     });
     workloads
         .chain(roles![notifications::listen].repeat(settings.notifies.into()))

@@ -218,6 +218,7 @@ fn set_gateways(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenari
         (Feature::Groups, Workload::Groups),
         (Feature::Messages, Workload::Messages),
         (Feature::Listings, Workload::Listings),
+        (Feature::FieldExpiry, Workload::Fields),
     ] {
         settings.workloads[workload as usize] = drawn(feature).is_some();
     }

@@ -27,11 +27,12 @@ pub(crate) enum Workload {
     Groups,
     Caches,
     Listings,
+    Fields,
 }
 
 impl Workload {
     /// All workloads, with the names that `--without` takes.
-    pub(crate) const ALL: [(Self, &str); 9] = [
+    pub(crate) const ALL: [(Self, &str); 10] = [
         (Self::Strings, "strings"),
         (Self::Models, "models"),
         (Self::Dependencies, "dependencies"),
@@ -41,6 +42,7 @@ impl Workload {
         (Self::Groups, "groups"),
         (Self::Caches, "caches"),
         (Self::Listings, "listings"),
+        (Self::Fields, "fields"),
     ];
 }
 
@@ -208,6 +210,7 @@ fn choose_workloads(seed: u64, dice: &mut Dice, scenario: &mut Scenario, enabled
             // A separate random stream gives a seed the same scenario with and without this workload.
             Workload::Caches => Dice::new(seed, "client-side caching").chance(400_000),
             Workload::Listings => Dice::new(seed, "listings").coin(),
+            Workload::Fields => Dice::new(seed, "fields").coin(),
             _ => dice.chance(600_000) || workload == Workload::Strings,
         };
         (is_drawn, enabled(name) && !(needs_room(workload) && scenario.memory_limit.is_some()))

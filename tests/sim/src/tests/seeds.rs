@@ -90,6 +90,7 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
         "scans",
         "watch_events",
         "model_writes",
+        "fields_found_expired",
         "model_large_reads",
         "dependent_units",
         "rings_read",

@@ -94,5 +94,12 @@ fn decode_part(kind: Type, mut bytes: Bytes) -> Option<Part> {
         let subkey = take(&mut bytes, subkey_len.into(), SUBKEY_BYTES_MAX)?;
         rows.push(Row { subkey, value: take(&mut bytes, value_len as usize, LARGE_ROW_LIMIT)? });
     }
-    (is_last || !rows.is_empty()).then_some(Part { kind, metadata, offset, rows, is_last })
+    (is_last || !rows.is_empty()).then_some(Part {
+        kind,
+        metadata,
+        offset,
+        rows,
+        deadlines: [].into(),
+        is_last,
+    })
 }

@@ -226,7 +226,14 @@ fn whole(Excerpt { head, found, .. }: Excerpt) -> Option<Part> {
             |row: &Row| Some(Row { subkey: copied_subkey(head.kind, wanted, &row.subkey)?, ..row.clone() });
         rows.extend(all.iter().filter_map(copied));
     }
-    Some(Part { kind: head.kind, metadata: head.metadata, offset: 0, rows, is_last: true })
+    Some(Part {
+        kind: head.kind,
+        metadata: head.metadata,
+        offset: 0,
+        rows,
+        deadlines: [].into(),
+        is_last: true,
+    })
 }
 
 /// Fetches keys from all their partitions in parallel, with the rows of those keys whose head is given.

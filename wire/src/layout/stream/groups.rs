@@ -283,7 +283,14 @@ mod tests {
 
     fn stored(records: &[Record]) -> Vec<Row> {
         let rows = records.iter().map(group_row).collect();
-        let part = Part { kind: Type::Stream, metadata: Bytes::new(), offset: 0, rows, is_last: true };
+        let part = Part {
+            kind: Type::Stream,
+            metadata: Bytes::new(),
+            offset: 0,
+            rows,
+            deadlines: [].into(),
+            is_last: true,
+        };
         assert!(part.stored_rows().all(|row| row.index == Index::Names));
         part.stored_rows().map(|row| Row { subkey: row.subkey, value: row.value.unwrap() }).collect()
     }

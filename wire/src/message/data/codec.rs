@@ -3,9 +3,9 @@
 use bytes::{BufMut, Bytes};
 
 use super::{
-    Action, AwaitedKey, Call, Change, Condition, Decision, Event, EventKind, Failure, Feed, Item, KEYS_MAX,
-    Listed, Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response, Test,
-    Transaction, TransactionId, TypedEntry, Update, Verdict, WAIT_KEYS_MAX, Wanted,
+    Action, AwaitedKey, Call, Change, Condition, Decision, EXPIRED_FIELDS_MAX, Event, EventKind, Failure,
+    Feed, Item, KEYS_MAX, Listed, Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote,
+    Response, Test, Transaction, TransactionId, TypedEntry, Update, Verdict, WAIT_KEYS_MAX, Wanted,
 };
 use crate::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
 use crate::ids::SessionId;
@@ -49,8 +49,8 @@ impl Kind {
     /// Classifies an encoded command by its tag.
     pub const fn of(bytes: &[u8]) -> Self {
         match bytes {
-            [16..32 | 64, ..] => Self::Call,
-            [32..64 | 65..=68 | 75, ..] => Self::Query,
+            [16..32 | 64 | 69, ..] => Self::Call,
+            [32..64 | 65..=68 | 70, ..] => Self::Query,
             _ => Self::Command,
         }
     }
@@ -214,6 +214,7 @@ tagged!(Call {
     27 => Flush { session: Plain, seq: Counter, ack_below: Counter, flush: Plain },
     28 => Add { session: Plain, seq: Counter, ack_below: Counter, write: Plain },
     64 => SetOrigin { origin: Counter, outage: Counter },
+    69 => ExpireFields(hashes: Many::of(EXPIRED_FIELDS_MAX, 3, Plain)),
 });
 
 tagged!(Query {
@@ -230,7 +231,7 @@ tagged!(Query {
     66 => Owner(id: Plain),
     67 => AwaitRelease { key: KEY, wait_ms: Amount },
     68 => WatchWhole { slots: Plain, history: Plain, pattern: Plain, from: Plain, wait_ms: Amount, typed: Flag },
-    75 => IdleTime(key: KEY),
+    70 => IdleTime(key: KEY),
 });
 
 tagged!(Response {
@@ -256,7 +257,7 @@ tagged!(Response {
     20 => Held(since: Plain),
     21 => Ended,
     22 => Owner(id: Plain, ownership: Plain),
-    75 => IdleTime(seconds: Maybe(Amount)),
+    23 => IdleTime(seconds: Maybe(Amount)),
 });
 
 tagged!(Test {

@@ -24,6 +24,9 @@ const FLAT: &str = "\
     pfadd p new; pfcount p; pfmerge new p; pfdebug encoding p;
     hdel h #; hexists h #; hget h #; hincrby h # 1; hincrbyfloat h # 1; hlen h; hmget h 1 #; hmset h # 1; hset h new 1;
     hsetnx h # 1; hstrlen h #; hrandfield h; hrandfield h 5 withvalues; hrandfield h -5; hscan h 0; hscan h 99999 match none;
+    hexpire h 9 fields 1 #; hexpireat h 99 nx fields 1 #; hpexpire h 0 fields 1 #; hpexpireat h 99999 fields 1 #;
+    hpersist h fields 1 #; httl h fields 1 #; hpttl h fields 1 #; hexpiretime h fields 1 #; hpexpiretime h fields 1 #;
+    hgetex h ex 9 fields 2 1 #; hsetex h fxx ex 9 fields 1 # 1;
     lpush l 1; lpushx l 1; rpush l 1; rpushx l 1; lpop l; rpop l 3; blpop none l 0; brpop l 0; lmpop 1 l left count 3;
     blmpop 0 1 l right; lmove l l left right; blmove l new right left 0; rpoplpush l new; brpoplpush l l 0; llen l;
     lindex l #; lset l # 1; lrange l -3 -1; lrange l # #; ltrim l 2 -3; ltrim l 0 2; linsert l after 2 new; lrem l 1 2;
@@ -95,7 +98,7 @@ fn sized(len: usize) -> Server {
 fn cost(server: &mut Server, len: usize, template: &str, allows_moves: bool) -> [usize; 5] {
     let command = [template.replace('#', &(len / 2).to_string()).replace("$$", &(len - 1).to_string())];
     for limits in [Limits::SMALL, BULK] {
-        server.limits = Limits { allows_moves, ..limits };
+        server.limits = Limits { allows_moves, allows_field_expiry: true, ..limits };
         match server.run(&command) {
             (replies, _) if matches!(replies[0], Reply::Refused(_)) => {}
             (replies, _) if matches!(replies[0], Reply::Error(_)) => panic!("{template}: {replies:?}"),

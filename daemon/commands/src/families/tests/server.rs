@@ -38,16 +38,16 @@ impl Rows {
             let search = |rows: &[Row], subkey| rows.binary_search_by(|row| row.subkey.cmp(subkey));
             found.push(match *select {
                 Select::Row { index, ref subkey } => {
-                    let rows = &self.indexes[index as usize];
+                    let rows = &self.indexes[index.position()];
                     let value = search(rows, subkey).ok().map(|at| rows[at].value.clone());
                     Found::Row(RowState { index, subkey: subkey.clone(), value })
                 }
                 Select::Rank { index, ref subkey } => {
-                    let (Ok(rank) | Err(rank)) = search(&self.indexes[index as usize], subkey);
+                    let (Ok(rank) | Err(rank)) = search(&self.indexes[index.position()], subkey);
                     Found::Rank { index, subkey: subkey.clone(), rank: rank as u64 }
                 }
                 Select::Range { index, from, skip, count } => {
-                    let rows = &self.indexes[index as usize];
+                    let rows = &self.indexes[index.position()];
                     let skip = skip as usize;
                     let count = (count as usize + *ahead as usize).min(limit).min(rows.len() - skip);
                     let first = if from == End::Front { skip } else { rows.len() - skip - count };
@@ -257,8 +257,8 @@ impl Server {
             let mut need = Need::default();
             let mut subkeys = Vec::new();
             for index in Index::ALL {
-                let rows = old.map_or(&[][..], |old| &old.indexes[index as usize]);
-                for row in rows.iter().chain(&after.indexes[index as usize]) {
+                let rows = old.map_or(&[][..], |old| &old.indexes[index.position()]);
+                for row in rows.iter().chain(&after.indexes[index.position()]) {
                     let subkey = row.subkey.clone();
                     subkeys.push(subkey.clone());
                     let skip = rng.below(rows.len() as u64 + 1);
@@ -274,7 +274,7 @@ impl Server {
             let read = old.map(|rows| rows.fetch(&need, usize::MAX, &mut Cost::default()));
             let stored = buffer.lay_over(key, None, read).unwrap().1.unwrap();
             for index in Index::ALL {
-                stored.assert_agrees(index, &after.indexes[index as usize], &subkeys);
+                stored.assert_agrees(index, &after.indexes[index.position()], &subkeys);
             }
         }
     }
@@ -311,13 +311,14 @@ impl Server {
             };
             for Cut { index, first, last } in cuts.remove(&op.key).unwrap_or_default() {
                 let rows: &mut [Vec<Row>; 2] = &mut indexes;
-                let cut = rows[index as usize].extract_if(.., |row| (&first..=&last).contains(&&row.subkey));
+                let cut =
+                    rows[index.position()].extract_if(.., |row| (&first..=&last).contains(&&row.subkey));
                 let lost: BTreeSet<_> = cut.filter_map(|row| companion(edit.kind, index, &row)).collect();
                 rows[Index::Names as usize].retain(|row| !lost.contains(&row.subkey));
                 self.cuts += 1;
             }
             for RowState { index, subkey, value } in edit.rows {
-                let rows = &mut indexes[index as usize];
+                let rows = &mut indexes[index.position()];
                 let replaced = rows
                     .binary_search_by(|row| row.subkey.cmp(&subkey))
                     .map_or_else(|at| at..at, |at| at..at + 1);

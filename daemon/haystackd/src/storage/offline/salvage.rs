@@ -259,9 +259,12 @@ fn write_key(out: &mut impl Write, store: &Store, salvaged: &Salvaged<'_>) -> io
     let mut offset = 0;
     let mut is_last = false;
     while !is_last {
-        let rows = rest.by_ref().take(PART_ROWS_MAX).collect();
+        let rows: Vec<Row> = rest.by_ref().take(PART_ROWS_MAX).collect();
+        let deadline = |row: &Row| Some((row.subkey.clone(), store.fields().expiry(key, &row.subkey)?));
+        let deadlines = rows.iter().filter_map(deadline).collect();
         is_last = rest.peek().is_none();
-        let part = Part { kind: head.kind, metadata: head.metadata.clone(), offset, rows, is_last };
+        let part =
+            Part { kind: head.kind, metadata: head.metadata.clone(), offset, rows, deadlines, is_last };
         offset = part.end();
         part.split().iter().try_for_each(|part| write_record(out, salvaged, Some(part)))?;
     }

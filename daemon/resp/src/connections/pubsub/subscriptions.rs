@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use haystack_commands::event_classes::{EVICTED, EXPIRED, EventClasses};
+use haystack_commands::event_classes::{EVICTED, EXPIRED, EventClasses, GENERIC};
 use haystack_commands::glob;
 use haystack_commands::limits::SHARED_BYTES_MIN;
 use haystack_commands::protocol::{Protocol, Reply};
@@ -13,7 +13,7 @@ use haystack_commands::pubsub::{
 use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::EventKind;
+use haystack_wire::message::data::{EventKind, Feed};
 
 use super::follower::{Page, has_mailbox};
 use crate::execution::audience::{Local, Position};
@@ -134,11 +134,15 @@ impl Subscriptions {
     }
 
     pub(super) fn add_expiries(&mut self, page: Page, classes: EventClasses) {
-        for event in page.events {
-            let (class, name) =
-                if event.kind == EventKind::Deleted { (EVICTED, "evicted") } else { (EXPIRED, "expired") };
-            if classes.has(class) && is_notified(&event.key) {
-                let event = Publication::Event { key: event.key, name: name.into(), classes };
+        for event in page.events.into_iter().filter(|event| is_notified(&event.key)) {
+            let notifications: &[(u8, &'static str)] = match &event.kind {
+                EventKind::Deleted => &[(EVICTED, "evicted")],
+                EventKind::Expired => &[(EXPIRED, "expired")],
+                EventKind::Put(payload) if *payload == Feed::FIELDS_EXPIRED => &[(EXPIRED, "hexpired")],
+                EventKind::Put(_) => &[(EXPIRED, "hexpired"), (GENERIC, "del")],
+            };
+            for &(_, name) in notifications.iter().filter(|(class, _)| classes.has(*class)) {
+                let event = Publication::Event { key: event.key.clone(), name: name.into(), classes };
                 event.into_messages().for_each(|message| self.queue(Item::Message(message, None)));
             }
         }

@@ -2,6 +2,7 @@
 
 mod backups;
 mod caches;
+mod fields;
 mod flushes;
 mod large;
 mod long;
@@ -75,7 +76,11 @@ fn fetch(store: &Store, key: &Bytes, select: Select, ahead: u32) -> Vec<Found> {
     let observed = store.keys().observe(key, true, 0);
     let selection = Selector::Rows(Selection { key: 0, select, ahead });
     let mut budget = FetchBudget::new(TRANSACTION_BYTES_MAX);
-    store.collections().excerpts(&[wanted], &mut [observed], &[selection], &mut budget).remove(0).found
+    store
+        .collections()
+        .excerpts(&[wanted], &mut [observed], &[selection], store.clock(), &mut budget)
+        .remove(0)
+        .found
 }
 
 impl Log {

@@ -5,6 +5,7 @@
 
 mod collections;
 mod counters;
+mod field_expiry;
 mod inspection;
 mod long_strings;
 mod pubsub;
@@ -67,8 +68,9 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
 fn agree(command: &Words, ours: &Frame, theirs: &Frame) -> bool {
     let has = |names: [&str; 2]| command.iter().any(|word| names.iter().any(|name| name.as_bytes() == word));
     // Allow times to differ by a minute, since the servers read their clocks at different moments.
-    let slack =
-        if has(["pttl", "pexpiretime"]) { 60_000 } else { 60 * u64::from(has(["ttl", "expiretime"])) };
+    let is_in_ms = has(["pttl", "pexpiretime"]) || has(["hpttl", "hpexpiretime"]);
+    let is_in_seconds = has(["ttl", "expiretime"]) || has(["httl", "hexpiretime"]);
+    let slack = if is_in_ms { 60_000 } else { 60 * u64::from(is_in_seconds) };
     let time = |frame: &Frame| frame.line.strip_prefix(':')?.parse::<u64>().ok();
     if let (Some(ours), Some(theirs)) = (time(ours), time(theirs)) {
         return ours.abs_diff(theirs) <= slack;
@@ -335,10 +337,11 @@ fn chosen_commands_and_scripts_get_the_replies_of_a_real_server() {
 
 #[test]
 fn every_command_is_compared_or_exempt() {
-    let random = [DATA, VALKEY_DATA, CONTROL]
-        .into_iter()
-        .flat_map(|list| list.split(','))
-        .chain([collections::TEMPLATES, valkey::TEMPLATES].into_iter().flat_map(collections::templates));
+    let random = [DATA, VALKEY_DATA, CONTROL].into_iter().flat_map(|list| list.split(',')).chain(
+        [collections::TEMPLATES, field_expiry::TEMPLATES, valkey::TEMPLATES]
+            .into_iter()
+            .flat_map(collections::templates),
+    );
     let files = [include_str!("commands.txt"), include_str!("differential/pubsub.txt")];
     let chosen = files.into_iter().flat_map(lines).flat_map(|line| line.split("; "));
     let name = |command: &'static str| {

@@ -20,7 +20,10 @@ impl Model {
     pub(super) fn add(&mut self, index: u64, write: &BlindWrite) -> Outcome {
         let key = &write.key;
         let is_suitable = self.get(key, index + 1).is_none()
-            || self.collections.get(key).is_some_and(|it| it.kind == write.kind())
+            || self
+                .collections
+                .get(key)
+                .is_some_and(|it| it.kind == write.kind() && it.deadline_rows().next().is_none())
                 && !self.large.hiding.contains(key);
         let verdict = if is_suitable {
             Verdict::Then(vec![OpResult::Number(self.add_elements(index, write))])

@@ -92,6 +92,7 @@ impl Model {
                     }
                 }
             }
+            Call::ExpireFields(hashes) => self.expire_fields(index, hashes),
             Call::Recover { .. }
             | Call::Subscribe { .. }
             | Call::Tick { .. }

@@ -8,13 +8,20 @@ use haystack_core::store::Store;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::layout::companion;
 use haystack_wire::layout::part::{Part, copied_subkey};
-use haystack_wire::message::data::Change;
+use haystack_wire::message::data::{Change, Date, Expiry};
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::rows::{Base, Edit, Index, Row, RowState, Type};
 use haystack_wire::slot::slot_of;
 
 use super::Model;
 use crate::check::{Check, ensure};
+
+/// The first byte of a row that holds a [fixed](super::fields) deadline. No expiry has this tag.
+pub(super) const FIXED: u8 = 0;
+
+pub(super) fn fixed_row(deadline: u64, date: Option<Date>) -> Bytes {
+    [&[FIXED][..], &deadline.to_be_bytes(), &date.map_or(0, Date::get).to_be_bytes()].concat().into()
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Collection {
@@ -29,11 +36,14 @@ impl Collection {
         let rows = |index| {
             store.collections().rows_of(key, index).map(move |Row { subkey, value }| ((index, subkey), value))
         };
-        Some(Self {
-            kind: head.kind,
-            metadata: head.metadata,
-            rows: Index::ALL.into_iter().flat_map(rows).collect(),
-        })
+        let deadline = |(deadline, subkey): (u64, Bytes)| {
+            let date = store.fields().expiry(key, &subkey).and_then(Expiry::date);
+            ((Index::Deadlines, subkey), fixed_row(deadline, date))
+        };
+        let mut all = BTreeMap::from_iter(store.fields().deadlines(key).map(deadline));
+        let indexes = if all.is_empty() { &Index::ALL[..] } else { &[Index::Names] };
+        all.extend(indexes.iter().copied().flat_map(rows));
+        Some(Self { kind: head.kind, metadata: head.metadata, rows: all })
     }
 
     /// The result of an edit that starts from `base`.
@@ -63,7 +73,9 @@ impl Collection {
         let rows = self.rows.iter().filter_map(|((index, subkey), value)| {
             Some(Row { subkey: copied_subkey(self.kind, *index, subkey)?, value: value.clone() })
         });
-        (self.kind, &self.metadata) == (saved.kind, &saved.metadata) && rows.eq(saved.rows.iter().cloned())
+        (self.kind, &self.metadata) == (saved.kind, &saved.metadata)
+            && rows.eq(saved.rows.iter().cloned())
+            && self.has_deadlines(&saved.deadlines)
     }
 }
 
@@ -88,7 +100,8 @@ pub(crate) fn take_edited(
 impl Model {
     /// Applies a transaction's changes to this partition. Every edit starts from the state before the transaction.
     pub(super) fn change_all(&mut self, index: u64, changes: &[(&Bytes, Change)]) {
-        let edited = take_edited(&mut self.collections, changes);
+        let mut edited = take_edited(&mut self.collections, changes);
+        edited.iter_mut().for_each(|(_, collection)| collection.fix_deadlines(self.clock));
         changes.iter().for_each(|(key, change)| self.change(index, key, change));
         self.collections.extend(edited);
     }

@@ -109,7 +109,7 @@ pub(crate) fn collections_in_a_healthy_cluster(seed: u64, mutations: Mutations) 
     let mut sim = lab::start(seed, scenario(seed, 8, mutations), mutations)?;
     for_each_gateway(&mut sim, |driver| {
         driver.settings = Gateways {
-            workloads: [false, true, true, true, true, true, true, false, false],
+            workloads: [false, true, true, true, true, true, true, false, false, false],
             connections: 6,
             think: 20 * MILLIS,
             key_space: KEY_SPACES[seed as usize % KEY_SPACES.len()],

@@ -65,6 +65,15 @@ const ROWS: &str = "\
     PFMERGE new p; DEL new
     HDEL h #; HSET h # <value>
     HGETDEL h FIELDS 1 #; HSETNX h # <value>
+    HEXPIRE h 9000 FIELDS 1 #; HPERSIST h FIELDS 1 #
+    HPEXPIRE h 9000000 FIELDS 1 #; HGETEX h PERSIST FIELDS 1 #
+    HEXPIREAT h 9000000000 FIELDS 1 #; HSET h # <value>
+    HPEXPIREAT h 9000000000000 FIELDS 1 #; HSET h # <value>
+    HSETEX h EX 9000 FIELDS 1 # <value>; HSET h # <value>
+    HTTL h FIELDS 1 #
+    HPTTL h FIELDS 1 #
+    HEXPIRETIME h FIELDS 1 #
+    HPEXPIRETIME h FIELDS 1 #
     HEXISTS h #
     HGET h #
     HGETALL h

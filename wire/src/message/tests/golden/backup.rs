@@ -50,7 +50,9 @@ fn replies_match_golden_bytes() {
         item: Item { value: text(value), version: VERSION, ttl_ms: None, date: None },
     };
     let rows = vec![Row { subkey: text("s"), value: text("v") }];
-    let rows = RowPage { kind: Type::List, metadata: text("m"), rows, next: None };
+    let rows = RowPage { kind: Type::List, metadata: text("m"), rows, deadlines: Vec::new(), next: None };
+    let deadlines = vec![(text("s"), crate::message::data::Expiry::After(7))];
+    let fields = RowPage { kind: Type::Hash, deadlines, ..rows.clone() };
     let page = FrozenPage {
         entries: vec![listed("j", "v")],
         collections: vec![FrozenCollection { listed: listed("c", ""), rows: rows.clone() }],
@@ -72,6 +74,7 @@ fn replies_match_golden_bytes() {
         (BackupReply::Lost(Loss::HoldExpired), "05 02"),
         (BackupReply::Lost(Loss::Overrun), "05 03"),
         (BackupReply::Rows(Some(rows)), "06 01 02 01 'm' 01 01 's' 01 'v' 00"),
+        (BackupReply::Rows(Some(fields)), "06 01 fe 01 01 's' 03 07 01 01 'm' 01 01 's' 01 'v' 00"),
     ];
     for (reply, bytes) in replies {
         check(&[(Outcome::from(reply), format!("0b {bytes}").as_str())]);

@@ -19,8 +19,8 @@ fn idle_time_query_and_its_response_match_golden_bytes() {
 
     let query = Query::IdleTime(text("k"));
     assert_eq!(Kind::of(&encode_whole(&query)), Kind::Query);
-    check(&[(query, "4b 01 'k'")]);
-    check(&[(Response::IdleTime(None), "4b 00"), (Response::IdleTime(Some(9)), "4b 01 09")]);
+    check(&[(query, "46 01 'k'")]);
+    check(&[(Response::IdleTime(None), "17 00"), (Response::IdleTime(Some(9)), "17 01 09")]);
 }
 
 pub(super) fn peers() -> Vec<(PeerMessage, String)> {

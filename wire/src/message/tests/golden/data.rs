@@ -88,6 +88,10 @@ fn calls() -> Vec<(Call, &'static str)> {
         (Call::SetOrigin { origin: 1000, outage: 9 }, "40 43e8 09".to_owned()),
         (Call::TrimHistory, "17".to_owned()),
         (
+            Call::ExpireFields(vec![DueFields { key: text("k"), named: vec![text("f")], earliest: 3 }]),
+            "45 01 01 'k' 01 01 'f' 03".to_owned(),
+        ),
+        (
             Call::Evict(vec![Victim { key: text("k"), version: VERSION, is_volatile: true }]),
             "1a 01 01 'k' 05 09 01".to_owned(),
         ),

@@ -37,6 +37,16 @@ fn edits_match_golden_bytes() {
 }
 
 #[test]
+fn deadlines_of_fields_match_golden_bytes() {
+    let expiry = Expiry::of(Some(7), 9.try_into().ok());
+    let row = RowState { index: Index::Deadlines, subkey: text("f"), value: hash::deadline_value(expiry) };
+    assert_eq!(hash::expiry_of(row.value.as_deref()), expiry);
+    check(&[(row, "03 01 'f' 01 0a 04 07 0000000000000009")]);
+    let head = Head { kind: Type::Hash, metadata: text("m"), names: 2, order: 1, bytes: 8 };
+    check(&[(Excerpt { key: 3, head, found: Vec::new() }, "03 fe 01 01 'm' 02 01 08 00")]);
+}
+
+#[test]
 fn selections_and_excerpts_match_golden_bytes() {
     let index = Index::Order;
     check(&[

@@ -161,6 +161,7 @@ fn samples(key: &Bytes, partition: &Partition, session: SessionId) -> Samples {
         command(&Call::EndSession { session, below: LogIndex(1) }),
         command(&Call::TrimHistory),
         command(&Call::Evict(Vec::new())),
+        command(&Call::ExpireFields(Vec::new())),
         command(&Call::SetOrigin { origin: 1, outage: 1 }),
         stage(own(), post),
         large(LargeCall::Report { id, slots }),

@@ -99,7 +99,14 @@ fn a_streams_pages_have_its_frozen_groups_and_then_its_entries() {
     });
     let entries = (1..50).map(|ms| Row { subkey: id(ms).subkey(), value: "entry".into() });
     let rows = pending.chain(entries).collect();
-    let part = Part { kind: Type::Stream, metadata: Bytes::new(), offset: 0, rows, is_last: true };
+    let part = Part {
+        kind: Type::Stream,
+        metadata: Bytes::new(),
+        offset: 0,
+        rows,
+        deadlines: [].into(),
+        is_last: true,
+    };
     let write = |rows| {
         let edit =
             Edit { kind: part.kind, base: Base::Own, metadata: Bytes::new(), expiry: Expiry::Keep, rows };

@@ -24,7 +24,8 @@ fn selections(rng: &mut Rng) -> Vec<Selector> {
 fn read(store: &Store, selections: &[Selector]) -> (Observed, Vec<Excerpt>) {
     let mut observed = [store.keys().observe(&A, false, 0)];
     let mut budget = FetchBudget::new(TRANSACTION_BYTES_MAX);
-    let excerpts = store.collections().excerpts(&WANTED, &mut observed, selections, &mut budget);
+    let excerpts =
+        store.collections().excerpts(&WANTED, &mut observed, selections, store.clock(), &mut budget);
     (observed[0].clone(), excerpts)
 }
 

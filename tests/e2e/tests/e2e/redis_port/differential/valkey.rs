@@ -182,6 +182,10 @@ fn geospatial_and_newer_commands_have_the_keys_and_notifications_of_valkey() {
         "geosearch g frommember a byradius 1 m",
         "geosearchstore d g frommember a byradius 1 m storedist",
         "hgetdel h fields 1 a",
+        "hexpire h 1 fields 1 a",
+        "hgetex h persist fields 1 a",
+        "hsetex h ex 1 fields 1 a 1",
+        "httl h fields 1 a",
         "msetex 2 a 1 b 2 ex 10",
     ];
     compare(&mut pair, 0, &calls.map(|call| words(&format!("command getkeys {call}")))).unwrap();

@@ -24,6 +24,7 @@ mod diagnosis;
 mod errors;
 mod expiry;
 mod failover;
+mod field_expiry;
 mod flushes;
 mod full;
 mod grants;

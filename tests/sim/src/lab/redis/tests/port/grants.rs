@@ -20,6 +20,9 @@ const ON_KEYS: &str = "\
     expire @h 9000; pexpire @h 9000000; expireat @h 99999999999; pexpireat @h 99999999999999; persist @h; copy @h @d replace;
     hget @h f; hmget @h f; hgetall @h; hkeys @h; hvals @h; hlen @h; hstrlen @h f; hexists @h f; hrandfield @h; hscan @h 0;
     hset @h g a; hmset @h g a; hsetnx @h i a; hincrby @h n 1; hincrbyfloat @h n 1; hgetdel @h fields 1 f; hdel @h g;
+    hsetex @h ex 9000 fields 1 e a; hexpire @h 9000 fields 1 e; hpexpire @h 9000000 fields 1 e; hgetex @h ex 9000 fields 1 e;
+    hexpireat @h 99999999999 fields 1 e; hpexpireat @h 99999999999999 fields 1 e; httl @h fields 1 e; hpttl @h fields 1 e;
+    hexpiretime @h fields 1 e; hpexpiretime @h fields 1 e; hpersist @h fields 1 e;
     lrange @l 0 -1; lindex @l 0; llen @l; lpos @l a; lpush @l a a a a; rpush @l a a a a; lpushx @l a; rpushx @l a; lset @l 0 a;
     linsert @l before a b; lrem @l 1 b; ltrim @l 0 99; sort @l alpha store @d; sort_ro @l by @v* get @v* alpha; lpop @l; rpop @l;
     lmove @l @l left right; rpoplpush @l @l; lmpop 2 @l @l left; blpop @l @l 0.01; brpop @l @l 0.01; blmpop 0.01 2 @l @l left;

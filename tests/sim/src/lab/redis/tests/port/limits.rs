@@ -25,7 +25,7 @@ fn a_script_may_probe_for_a_newer_command_but_has_no_effect_if_it_needs_one() {
     let store = start();
     let redis = &mut store.raw(0);
     let mut refusals = 0;
-    for call in ["'hexpire', 'session', 60, 'fields', 1, 'token'", "'json.set', 'k', '.', 1"] {
+    for call in ["'bf.add', 'seen', 'token'", "'json.set', 'k', '.', 1"] {
         let script =
             format!("EVAL \"redis.call('incr', 'a') redis.call({call}) redis.call('rpush', 'b', 1)\" 0");
         for commands in [script.clone(), format!("MULTI;INCR c;{script};HSET d f v;EXEC")] {

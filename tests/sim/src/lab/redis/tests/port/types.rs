@@ -154,6 +154,5 @@ fn rights_and_prefixes_cover_every_key_and_sort_pattern() {
 fn omitted_features_are_named_in_their_errors() {
     let store = Settings::single(1).start();
     let redis = &mut store.raw(0);
-    check_refused(redis, "HEXPIRE h 1 FIELDS 1 a; HTTL h FIELDS 1 a", "does not support hash field expiry");
     check_refused(redis, "JSON.GET a; FT.SEARCH a b; MODULE LOAD a", "does not support modules");
 }
