@@ -40,7 +40,7 @@
 //!
 //! | Bytes | Field |
 //! |---|---|
-//! | 1 | Flags: 1 if the key expires, plus 2 if the value is a part of a collection |
+//! | 1 | Flags: 1 if the key expires, plus 2 if the value is a part of a collection, plus 4 if that has fields that expire |
 //! | 4 | Length of the key |
 //! | 4 | Length of the value |
 //! | lengths | Key, then value |
@@ -60,6 +60,8 @@
 //! | 8 | Number of elements in the earlier parts |
 //! | 1, length | Length of the metadata, then the metadata |
 //! | 2, 4, lengths | For each element: subkey length, value length, subkey, value |
+//! | 8 | Only with flag 4, after each element: the field's remaining time to live in milliseconds, or 0 if it has none |
+//! | 8 | Only after such a time other than 0: the date that Redis clients see, in milliseconds since 1970, or 0 |
 //!
 //! Each element is a *row*: a subkey and a value. `wire/src/layout.rs` defines the encoding of rows and metadata. The store
 //! indexes a sorted set by score and by member. A backup holds only the score index, from which a restore rebuilds the

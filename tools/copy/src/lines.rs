@@ -10,6 +10,7 @@
 //! Keys with a hash tag, such as `{user7}.name`, are therefore plain lines. Invalid JSON is an error. So is a plain
 //! line that ends with a carriage return, which would otherwise silently become part of the value.
 
+pub(crate) mod deadlines;
 pub(crate) mod doubts;
 pub(crate) mod redis;
 
@@ -19,12 +20,12 @@ use std::io::{self, BufRead as _, BufReader, Read};
 use base64::Engine as _;
 use bytes::Bytes;
 use haystack_client::Version;
-use haystack_elements::{BASE64, Typed};
+use haystack_elements::{BASE64, Typed, parse_ttl};
 use haystack_status::json;
 use haystack_wire::database::Database;
 use haystack_wire::layout::part::Part;
 use haystack_wire::message::client::KEY_LIMIT;
-use haystack_wire::message::data::{Date, Listed, TTL_MAX_MS};
+use haystack_wire::message::data::{Date, Expiry, Listed, TTL_MAX_MS};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use schemars::JsonSchema;
 use serde::de::IgnoredAny;
@@ -34,6 +35,9 @@ use serde_json::Value;
 /// The maximum line length in bytes: the longest key and value with every byte escaped, plus the JSON syntax. Unit
 /// tests have a lower one, which they can reach quickly.
 pub const LINE_LIMIT: usize = if cfg!(test) { 4 << 20 } else { 6 * (KEY_LIMIT + LARGE_VALUE_LIMIT) + 1024 };
+
+/// The approximate memory of a field's deadline, in the half-full nodes of a tree.
+const DEADLINE_MEMORY: usize = 2 * size_of::<(Bytes, Expiry)>();
 
 /// Some editors start a file with this mark, which is not part of the first key.
 pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -84,12 +88,15 @@ impl Record {
 
     /// The bytes of the key, and of the value or the rows.
     pub(crate) fn bytes(&self) -> usize {
-        self.key.len() + self.part.as_ref().map_or(self.value.len(), |part| part.bytes())
+        let rows = |part: &Part| part.rows.iter().map(|row| row.subkey.len() + row.value.len()).sum();
+        self.key.len() + self.part.as_deref().map_or(self.value.len(), rows)
     }
 
     /// The approximate memory that the record takes in this process.
     pub(crate) fn memory(&self) -> usize {
-        let rows = self.part.as_ref().map_or(0, |part| size_of::<Part>() + size_of_val(&part.rows[..]));
+        let rows = self.part.as_ref().map_or(0, |part| {
+            size_of::<Part>() + size_of_val(&part.rows[..]) + part.deadlines.len() * DEADLINE_MEMORY
+        });
         size_of::<Self>() + rows + self.bytes()
     }
 
@@ -104,11 +111,7 @@ impl Record {
 
     /// Sets the time to live from the text of a `ttl_ms` field, if there is one.
     pub(crate) fn with_ttl(self, text: Option<&str>) -> Result<Self, BadLine> {
-        let parse = |text: &str| {
-            // Three zeros could be thousands, as in `5.000`.
-            let whole = [".0", ".00"].iter().find_map(|zeros| text.strip_suffix(zeros)).unwrap_or(text);
-            whole.parse().ok().filter(|ms| (1..=TTL_MAX_MS).contains(ms)).ok_or(BadLine::Ttl)
-        };
+        let parse = |text| parse_ttl(text).ok_or(BadLine::Ttl);
         Ok(Self { ttl_ms: text.map(parse).transpose()?, ..self })
     }
 
@@ -217,7 +220,7 @@ pub struct TypedSchema {
     /// Only for a collection: its type.
     #[serde(skip_serializing_if = "Option::is_none")]
     r#type: Option<String>,
-    /// Only for a collection: its elements. Large collections and streams have [further
+    /// Only for a collection: its elements. Large collections, streams and hashes with deadlines have [further
     /// fields](load-dump.md#collections).
     #[serde(skip_serializing_if = "Option::is_none")]
     elements: Option<Vec<Value>>,

@@ -8,10 +8,10 @@ use haystack_wire::layout::stream::Id;
 use haystack_wire::layout::stream::groups::{Consumer, Group, NAME_BYTES_MAX, Pending, Record};
 use haystack_wire::message::rows::Type;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::element::parse_id;
+use crate::lists::parse_list;
 use crate::text::{bytes, string};
 
 /// The groups, consumers and pending entries in a part, in that order.
@@ -118,12 +118,13 @@ pub(crate) fn from_json([groups, consumers, pending]: Lists) -> Result<Vec<Recor
     // Redis's numbers are signed.
     let fits = |numbers: [u64; 2]| numbers.iter().all(|number| i64::try_from(*number).is_ok()).then_some(());
     let example = r#"{"name":"g","last_id":"1700000000000-0","entries_read":7}"#;
-    let mut records = parse("groups", groups, example, |GroupFields { name, last_id, entries_read }| {
-        fits([entries_read.unwrap_or(0), 0])?;
-        Some(Record::Group(Group { name: bytes(&name)?, last_id: parse_id(&last_id)?, entries_read }))
-    })?;
+    let mut records =
+        parse_list("groups", groups, example, |GroupFields { name, last_id, entries_read }| {
+            fits([entries_read.unwrap_or(0), 0])?;
+            Some(Record::Group(Group { name: bytes(&name)?, last_id: parse_id(&last_id)?, entries_read }))
+        })?;
     let example = r#"{"group":"g","name":"c","seen_ms":1700000000000,"active_ms":null}"#;
-    records.extend(parse(
+    records.extend(parse_list(
         "consumers",
         consumers,
         example,
@@ -139,7 +140,7 @@ pub(crate) fn from_json([groups, consumers, pending]: Lists) -> Result<Vec<Recor
     )?);
     let example =
         r#"{"group":"g","id":"1700000000000-0","consumer":"c","delivered_ms":1700000000000,"deliveries":1}"#;
-    records.extend(parse("pending", pending, example, |fields: PendingFields| {
+    records.extend(parse_list("pending", pending, example, |fields: PendingFields| {
         let PendingFields { group, id, consumer, delivered_ms, deliveries } = fields;
         fits([delivered_ms, deliveries])?;
         let group = bytes(&group)?;
@@ -151,20 +152,4 @@ pub(crate) fn from_json([groups, consumers, pending]: Lists) -> Result<Vec<Recor
         return Err(format!("the name of a group or consumer exceeds {NAME_BYTES_MAX} bytes: shorten it"));
     }
     Ok(records)
-}
-
-fn parse<T: DeserializeOwned>(
-    field: &str,
-    list: Option<Value>,
-    example: &str,
-    convert: impl Fn(T) -> Option<Record>,
-) -> Result<Vec<Record>, String> {
-    let Value::Array(values) = list.unwrap_or_else(|| json!([])) else {
-        return Err(format!("`{field}` must look like [{example}]"));
-    };
-    let one = |(value, number): (Value, u64)| {
-        let record = serde_json::from_value(value).ok().and_then(&convert);
-        record.ok_or_else(|| format!("item {number} of `{field}` must look like {example}"))
-    };
-    values.into_iter().zip(1..).map(one).collect()
 }

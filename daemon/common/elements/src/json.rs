@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::element::{Element, elements_of, parse_id, part_of};
-use crate::groups;
 use crate::text::{bytes, string};
+use crate::{deadlines, groups};
 
 /// Integers up to this are exact in every JSON parser.
 const EXACT_MAX: u64 = 1 << 53;
@@ -43,6 +43,8 @@ pub struct Typed {
     pending: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     elements: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deadlines: Option<Value>,
 }
 
 impl Typed {
@@ -64,6 +66,7 @@ impl Typed {
             consumers,
             pending,
             elements: Some(elements_of(part).iter().map(Element::to_json).collect()),
+            deadlines: deadlines::to_json(part),
         }
     }
 
@@ -120,7 +123,9 @@ impl Typed {
         };
         let elements = values.iter().zip(1..).map(parse).collect::<Result<Vec<_>, _>>()?;
         check_distinct(&elements)?;
-        part_of(kind, offset, &groups, elements, stream, is_last)
+        let mut part = part_of(kind, offset, &groups, elements, stream, is_last)?;
+        deadlines::add_from_json(&mut part, self.deadlines)?;
+        Ok(part)
     }
 }
 

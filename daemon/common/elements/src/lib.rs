@@ -13,13 +13,16 @@
 //!
 //! `element.rs`, then `json.rs`.
 
+mod deadlines;
 mod element;
 mod groups;
 mod json;
+mod lists;
 #[cfg(test)]
 mod tests;
 mod text;
 
+pub use deadlines::{deadlines_of, parse_ttl};
 pub use element::{Element, elements_of, parse_id, part_of};
 pub use groups::{Roster, groups_of, has_valid_names};
 pub use json::Typed;

@@ -1,6 +1,6 @@
 use std::assert_matches;
 
-use haystack_wire::message::data::TTL_MAX_MS;
+use haystack_wire::message::data::{Date, Expiry, TTL_MAX_MS};
 use haystack_wire::slot::even_partitions;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -78,6 +78,35 @@ fn the_golden_file_with_collections_round_trips() {
     assert_eq!(read(golden).unwrap(), (collections(), summary));
 }
 
+/// A whole hash, one of whose deadlines has a date, and a hash whose middle part has no deadline.
+fn hashes_with_deadlines() -> Vec<Record> {
+    let lines = include_str!("../../../../tests/fuzz/seeds/lines/deadlines").lines();
+    let mut records = Vec::from_iter(lines.map(|line| crate::lines::parse_json(line.as_bytes()).unwrap()));
+    let expiry = records[0].part.as_mut().unwrap().deadlines.values_mut().next().unwrap();
+    *expiry = Expiry::of(expiry.new_ttl_ms(), Date::new(1_790_000_900_000));
+    records
+}
+
+#[test]
+fn the_golden_file_with_deadlines_round_trips() {
+    let golden = include_bytes!("../../../../tests/fuzz/seeds/backup/format-1-deadlines");
+    let (file, summary) = write(&hashes_with_deadlines(), ranges(1)).unwrap();
+    assert_eq!((&file[..], summary.totals.records), (&golden[..], 2));
+    assert_eq!(read(golden).unwrap(), (hashes_with_deadlines(), summary));
+}
+
+#[test]
+fn deadlines_out_of_range_or_outside_a_hash_are_rejected() {
+    let hash = hashes_with_deadlines().remove(0);
+    let mut set = hash.clone();
+    set.part.as_mut().unwrap().kind = Type::Set;
+    for record in [set, hash.retimed(|_, _| TTL_MAX_MS + 1)] {
+        let (file, _) = write(&[Record { ttl_ms: None, ..record }], ranges(1)).unwrap();
+        assert_matches!(read(&file), Err(Defect::Damaged(_, "a record is invalid")));
+    }
+    assert!(defect_with(RECORDS_AT + 5, 4).contains("a record is invalid"));
+}
+
 #[test]
 fn a_collection_without_its_first_or_last_part_is_detected() {
     for missing in [0, 2] {
@@ -139,7 +168,7 @@ fn missing_repeated_and_trailing_blocks_are_detected() {
 fn newer_archive_error_names_the_unknown_version_block_type_or_flags() {
     assert!(defect_with(MAGIC.len(), 2).contains("newer release (format version 2)"));
     assert!(defect_with(RECORDS_AT, 9).contains("newer release (block type 9)"));
-    assert!(defect_with(RECORDS_AT + 5, 4).contains("newer release (record flags 4)"));
+    assert!(defect_with(RECORDS_AT + 5, 8).contains("newer release (record flags 8)"));
 }
 
 #[test]

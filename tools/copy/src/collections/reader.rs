@@ -11,10 +11,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, BackupError, BackupOutput, Request};
 use haystack_client::{Connection, Error, Refusal, Usage, Version};
+use haystack_wire::layout::hash;
 use haystack_wire::layout::part::{PART_BYTES_MAX, PART_ROWS_MAX, Part, copied_indexes, copied_subkey};
 use haystack_wire::message::data::{Item, Listed, Observed, Response, UNCOMMITTED, Wanted};
 use haystack_wire::message::fetch::{KeyRequest, Selector};
-use haystack_wire::message::rows::{End, Excerpt, Found, Head, Row, Select, Selection, Type};
+use haystack_wire::message::rows::{End, Excerpt, Found, Head, Index, Row, Select, Selection, Type};
 use haystack_wire::named_lock;
 use haystack_wire::slot::slot_of;
 
@@ -76,9 +77,18 @@ impl State {
     }
 }
 
+/// The indexes that must be fetched for a collection. Only a leader that has deadlines knows their index.
+const fn fetched_indexes(head: &Head) -> &'static [Index] {
+    if has_deadlines(head) { &[Index::Names, Index::Deadlines] } else { copied_indexes(head.kind) }
+}
+
+const fn has_deadlines(head: &Head) -> bool {
+    matches!(head.kind, Type::Hash) && head.rows(Index::Deadlines) > 0
+}
+
 /// The number of rows that must be fetched for a collection.
 fn length(head: &Head) -> u64 {
-    copied_indexes(head.kind).iter().map(|index| head.rows(*index)).sum()
+    fetched_indexes(head).iter().map(|index| head.rows(*index)).sum()
 }
 
 /// Shows those of `keys` that exist to `visit`, in the given order.
@@ -206,34 +216,31 @@ fn finish(
         .try_for_each(|part| visit(aged(Record::stored(listed.clone(), part), at), version))?)
 }
 
-/// Shortens the time to live by the time since it was read. A large collection delays the keys that follow it.
+/// Shortens the times to live by the time since they were read. A large collection delays the keys that follow it.
 fn aged(record: Record, read_at: Instant) -> Record {
-    let ttl_ms = record.ttl_ms.map(|ms| ms.saturating_sub((now() - read_at).as_millis() as u64).max(1));
-    Record { ttl_ms, ..record }
+    record.retimed(|ms, _| ms.saturating_sub((now() - read_at).as_millis() as u64).max(1))
 }
 
 /// The whole collection, if the excerpt has all its elements.
 fn whole(Excerpt { head, found, .. }: Excerpt) -> Option<Part> {
-    let mut rows = Vec::new();
-    for &wanted in copied_indexes(head.kind).iter().filter(|index| head.rows(**index) > 0) {
-        let all = found.iter().find_map(|found| match found {
+    let all_of = |wanted: Index| {
+        found.iter().find_map(|found| match found {
             Found::Rows { index, rows, .. } if *index == wanted && rows.len() as u64 == head.rows(wanted) => {
                 Some(rows)
             }
             _ => None,
-        })?;
+        })
+    };
+    let mut rows = Vec::new();
+    for &wanted in copied_indexes(head.kind).iter().filter(|index| head.rows(**index) > 0) {
         let copied =
             |row: &Row| Some(Row { subkey: copied_subkey(head.kind, wanted, &row.subkey)?, ..row.clone() });
-        rows.extend(all.iter().filter_map(copied));
+        rows.extend(all_of(wanted)?.iter().filter_map(copied));
     }
-    Some(Part {
-        kind: head.kind,
-        metadata: head.metadata,
-        offset: 0,
-        rows,
-        deadlines: [].into(),
-        is_last: true,
-    })
+    let deadlines = if has_deadlines(&head) { &all_of(Index::Deadlines)?[..] } else { &[] };
+    let deadlines =
+        deadlines.iter().map(|row| (row.subkey.clone(), hash::expiry_of(Some(&row.value)))).collect();
+    Some(Part { kind: head.kind, metadata: head.metadata, offset: 0, rows, deadlines, is_last: true })
 }
 
 /// Fetches keys from all their partitions in parallel, with the rows of those keys whose head is given.
@@ -273,7 +280,7 @@ fn request<'a>(wanted: impl Iterator<Item = (&'a Bytes, Option<&'a Head>)>) -> R
     let mut keys = Vec::new();
     let mut selections = vec![Selector::Look];
     for (key, head) in wanted {
-        for &index in head.map_or(&[][..], |head| copied_indexes(head.kind)) {
+        for &index in head.map_or(&[][..], fetched_indexes) {
             let select = Select::Range { index, from: End::Front, skip: 0, count: PART_ROWS_MAX as u64 };
             selections.push(Selector::Rows(Selection { key: keys.len() as u32, select, ahead: 0 }));
         }

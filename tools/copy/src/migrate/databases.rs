@@ -22,6 +22,8 @@ pub(super) struct Size {
     pub(super) keys: u64,
     /// The keys with a time to live, including expired ones that the server has not removed yet.
     pub(super) expiring: u64,
+    /// The hashes that have a field with a deadline, if the server counts them.
+    pub(super) shrinking: Option<u64>,
 }
 
 impl Size {
@@ -41,7 +43,10 @@ pub(super) fn sizes(info: &str) -> BTreeMap<u32, Size> {
     let parse = |line: &str| {
         let (number, fields) = line.strip_prefix("db")?.split_once(':')?;
         let field = |name| field(fields, name);
-        Some((number.parse().ok()?, Size { keys: field("keys=")?, expiring: field("expires=").unwrap_or(0) }))
+        // Redis and Valkey have different names for it.
+        let shrinking = field("subexpiry=").or_else(|| field("keys_with_volatile_items="));
+        let size = Size { keys: field("keys=")?, expiring: field("expires=").unwrap_or(0), shrinking };
+        Some((number.parse().ok()?, size))
     };
     info.lines().filter_map(parse).collect()
 }

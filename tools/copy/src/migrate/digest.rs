@@ -1,7 +1,10 @@
 //! Compares a key in the source and in the destination, without holding its elements.
 
+mod fields;
+
 use bytes::Bytes;
-use haystack_elements::{elements_of, groups_of};
+use haystack_elements::{Element, elements_of, groups_of};
+use haystack_wire::layout::names;
 use haystack_wire::layout::stream::groups::{self, Consumer, Group, Pending};
 use haystack_wire::layout::stream::{Id, Metadata};
 use haystack_wire::message::data::{Date, TTL_MAX_MS};
@@ -10,6 +13,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::server::Features;
 use crate::lines::Record;
+use fields::{ExpiringFields, Timing};
 
 /// A copied key expires later than its original by the time that its write took, which can include a change of leader.
 pub(super) const EXPIRY_TOLERANCE_MS: u64 = 5000;
@@ -40,6 +44,8 @@ pub(crate) struct Digest {
     /// When the key expires, in milliseconds since the start of the transfer.
     deadline_ms: Option<u64>,
     date: Option<Date>,
+    /// Those elements of a hash that have deadlines. `length` and `sum` include them.
+    fields: ExpiringFields,
     /// Whether a stream has a pending entry that `XNACK` has given back.
     pub(super) has_given_back: bool,
     /// False if the key has vanished between two of its parts.
@@ -55,6 +61,18 @@ impl Digest {
     pub(crate) fn has_contents_of(&self, other: &Self) -> bool {
         let contents = |key: &Self| (key.kind, key.length, key.sum, key.groups, key.is_whole);
         contents(self) == contents(other)
+    }
+
+    /// The length and the sum of the elements that have no deadline of their own.
+    const fn lasting_contents(&self) -> (u64, u64) {
+        (self.length - self.fields.count, self.sum.wrapping_sub(self.fields.sum))
+    }
+
+    /// Whether the key, or every field of it, expires at or before this time.
+    fn is_gone_by(&self, time_ms: u64) -> bool {
+        let has_only_deadlines = self.fields.count > 0 && self.fields.count == self.length;
+        self.deadline_ms.is_some_and(|at| at <= time_ms)
+            || has_only_deadlines && self.fields.latest_ms <= time_ms
     }
 
     /// A hash of what the server reports about a stream, apart from its entries and its expiry.
@@ -78,7 +96,15 @@ impl Digest {
         let chain = |seed, word: &Bytes| xxh3_64_with_seed(word, seed);
         for (element, position) in elements.iter().zip(part.offset..) {
             let seed = xxh3_64(&if part.kind == Type::List { position } else { 0 }.to_le_bytes());
-            self.sum = self.sum.wrapping_add(element.words().iter().fold(seed, chain));
+            let hash = element.words().iter().fold(seed, chain);
+            self.sum = self.sum.wrapping_add(hash);
+            if let Element::Field(name, _) = element
+                && record.has_deadlines()
+                && let Some(expiry) = part.deadlines.get(&names::subkey(name))
+                && let Some(deadline_ms) = expiry.new_ttl_ms()
+            {
+                self.fields.add(hash, deadline_ms.min(HORIZON_MS), expiry.date());
+            }
         }
         if part.kind == Type::Stream && part.is_last {
             // A stream that has never had an entry stores no metadata, so only the decoded form is comparable.
@@ -136,44 +162,72 @@ pub(super) fn difference(
     tolerance_ms: u64,
     features: Features,
 ) -> Option<&'static str> {
-    let is_expiring = |key: &Digest| key.deadline_ms.is_some_and(|at| at <= now_ms + tolerance_ms);
-    let deadline = |key: &Digest| key.deadline_ms.unwrap_or(u64::MAX);
-    match (source, copy) {
-        (None, None) => None,
-        (Some(key), None) => (!is_expiring(key)).then_some("only in the source"),
-        (None, Some(key)) => (!is_expiring(key)).then_some("deleted from the source"),
-        (Some(a), Some(b)) if a.kind != b.kind => Some("another type"),
-        (Some(a), Some(b)) if (a.length, a.sum) != (b.length, b.sum) => Some("other contents"),
-        (Some(a), Some(b)) if a.groups != b.groups => Some("other consumer groups"),
-        (Some(a), Some(b)) if features.has_delivery_times && a.delivery_times != b.delivery_times => {
-            Some("other delivery times; check that the clocks agree")
-        }
-        (Some(a), Some(b)) if features.has_stream_counters && a.counters != b.counters => {
-            Some("other stream counters")
-        }
-        // Clocks that disagree give one date two times to live.
-        (Some(a), Some(b)) if a.date.is_some() && a.date == b.date => None,
-        (Some(a), Some(b)) => (deadline(a).abs_diff(deadline(b)) > tolerance_ms).then_some("another expiry"),
+    let soon_ms = now_ms + tolerance_ms;
+    let (a, b) = match (source, copy) {
+        (None, None) => return None,
+        (Some(key), None) => return (!key.is_gone_by(soon_ms)).then_some("only in the source"),
+        (None, Some(key)) => return (!key.is_gone_by(soon_ms)).then_some("deleted from the source"),
+        (Some(a), Some(b)) => (a, b),
+    };
+    // Clocks that disagree give one date two times to live.
+    let is_timely =
+        |it: Timing| it.has_same_dates == Some(true) || it.delay_ms.unsigned_abs() <= tolerance_ms;
+    lasting_difference(a, b, features)
+        .or_else(|| (!a.fields.matches(&b.fields, soon_ms, is_timely)).then(|| field_difference(a, b)))
+        .or_else(|| (!is_timely(key_timing(a, b))).then_some("another expiry"))
+}
+
+/// How two keys differ, apart from their expiry and from fields that expire.
+fn lasting_difference(a: &Digest, b: &Digest, features: Features) -> Option<&'static str> {
+    if a.kind != b.kind {
+        Some("another type")
+    } else if a.lasting_contents() != b.lasting_contents() {
+        Some(field_difference(a, b))
+    } else if a.groups != b.groups {
+        Some("other consumer groups")
+    } else if features.has_delivery_times && a.delivery_times != b.delivery_times {
+        Some("other delivery times; check that the clocks agree")
+    } else {
+        (features.has_stream_counters && a.counters != b.counters).then_some("other stream counters")
+    }
+}
+
+/// Describes two keys that differ in their elements or in the deadlines of those.
+fn field_difference(a: &Digest, b: &Digest) -> &'static str {
+    if (a.length, a.sum) == (b.length, b.sum) { "another expiry of a field" } else { "other contents" }
+}
+
+fn key_timing(source: &Digest, copy: &Digest) -> Timing {
+    let deadline = |key: &Digest| key.deadline_ms.map_or(i64::MAX, u64::cast_signed);
+    Timing {
+        has_same_dates: source.date.map(|_| source.date == copy.date),
+        delay_ms: deadline(copy) - deadline(source),
     }
 }
 
 /// Whether copying a key again would change nothing. Unlike [`difference`], this accepts no other date, and no copy that
-/// expires noticeably early. Either deadline may seem late by up to `read_ms`, the time that both reads took.
-pub(super) fn is_current(source: &Digest, copy: &Digest, read_ms: u64, features: Features) -> bool {
-    let has_same_expiry = match (source.deadline_ms, copy.deadline_ms) {
-        _ if source.date.is_some() => source.date == copy.date,
-        (Some(theirs), Some(ours)) => {
-            theirs <= ours + EARLY_MS_MAX + read_ms && ours <= theirs + EXPIRY_TOLERANCE_MS + read_ms
-        }
-        (theirs, ours) => theirs == ours,
-    };
+/// expires noticeably early. Either deadline may seem late by up to `read_ms`, the time that both reads took. One side may
+/// lack fields that expire before `excused_ms`.
+pub(super) fn is_current(
+    source: &Digest,
+    copy: &Digest,
+    read_ms: u64,
+    excused_ms: u64,
+    features: Features,
+) -> bool {
+    let [early, late] = [EARLY_MS_MAX, EXPIRY_TOLERANCE_MS].map(|ms| (ms + read_ms).cast_signed());
+    let is_timely = |it: Timing| it.has_same_dates.unwrap_or_else(|| (-early..=late).contains(&it.delay_ms));
     source.is_whole
-        && has_same_expiry
-        && difference(Some(source), Some(copy), 0, u64::MAX / 2, features).is_none()
+        && is_timely(key_timing(source, copy))
+        && source.fields.matches(&copy.fields, excused_ms, is_timely)
+        && lasting_difference(source, copy, features).is_none()
 }
 
 #[cfg(test)]
 mod tests {
+    use haystack_wire::message::data::Expiry;
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn digest(kind: &str, elements: &str, ttl_ms: Option<u64>) -> Digest {
@@ -203,18 +257,21 @@ mod tests {
         let [original, early, late, never] =
             [Some(9000), Some(8000), Some(9500), None].map(|ttl| digest("set", r#""a""#, ttl));
         assert_eq!(
-            [&early, &late, &never].map(|copy| is_current(&original, copy, 0, Features::ALL)),
+            [&early, &late, &never].map(|copy| is_current(&original, copy, 0, 0, Features::ALL)),
             [false, true, false]
         );
         let dated = |ms| Digest { date: Date::new(ms), ..digest("set", r#""a""#, Some(9000)) };
-        assert_eq!([7, 8].map(|ms| is_current(&dated(7), &dated(ms), 0, Features::ALL)), [true, false]);
+        assert_eq!([7, 8].map(|ms| is_current(&dated(7), &dated(ms), 0, 0, Features::ALL)), [true, false]);
     }
 
     #[test]
     fn a_slow_read_does_not_make_a_copy_outdated() {
         let [original, early, late] = [9000, 7000, 16_000].map(|ttl| digest("set", r#""a""#, Some(ttl)));
         for copy in [&early, &late] {
-            assert_eq!([500, 2000].map(|ms| is_current(&original, copy, ms, Features::ALL)), [false, true]);
+            assert_eq!(
+                [500, 2000].map(|ms| is_current(&original, copy, ms, 0, Features::ALL)),
+                [false, true]
+            );
         }
     }
 
@@ -224,7 +281,7 @@ mod tests {
         for delay in [0, 2000, EXPIRY_TOLERANCE_MS, EXPIRY_TOLERANCE_MS + 1] {
             let copy = digest("set", r#""a""#, Some(9000 + delay));
             let found = difference(Some(&original), Some(&copy), 0, EXPIRY_TOLERANCE_MS, Features::ALL);
-            assert_eq!(is_current(&original, &copy, 0, Features::ALL), found.is_none(), "{delay}");
+            assert_eq!(is_current(&original, &copy, 0, 0, Features::ALL), found.is_none(), "{delay}");
         }
     }
 
@@ -232,7 +289,7 @@ mod tests {
     fn a_time_to_live_that_is_cut_to_the_limit_still_matches_its_copy_an_hour_later() {
         let [original, copy, never] =
             [Some(TTL_MAX_MS + 3_600_000), Some(TTL_MAX_MS), None].map(|ttl| digest("set", r#""a""#, ttl));
-        assert!(is_current(&original, &copy, 0, Features::ALL));
+        assert!(is_current(&original, &copy, 0, 0, Features::ALL));
         let differs = |copy| difference(Some(&original), Some(copy), 3_600_000, 5000, Features::ALL);
         assert_eq!([&copy, &never].map(differs), [None, Some("another expiry")]);
     }
@@ -243,5 +300,67 @@ mod tests {
         assert_eq!(difference(None, Some(&soon), 100, 10, Features::ALL), None);
         assert_eq!(difference(None, Some(&late), 100, 10, Features::ALL), Some("deleted from the source"));
         assert_eq!(difference(Some(&late), Some(&never), 100, 10, Features::ALL), Some("another expiry"));
+    }
+
+    /// A hash whose fields have these names and times to live. With a `clock_ms`, they also have dates.
+    fn hash(fields: &[(impl AsRef<str>, Option<u64>)], clock_ms: Option<u64>) -> Digest {
+        let deadlines = fields.iter().filter_map(|(name, ttl_ms)| Some(json!([name.as_ref(), (*ttl_ms)?])));
+        let line = json!({
+            "key": "k", "type": "hash", "deadlines": Value::from_iter(deadlines),
+            "elements": Value::from_iter(fields.iter().map(|(name, _)| json!([name.as_ref(), "v"]))),
+        });
+        let mut record = crate::lines::parse_json(line.to_string().as_bytes()).unwrap();
+        for expiry in record.part.as_mut().unwrap().deadlines.values_mut() {
+            let ttl_ms = expiry.new_ttl_ms();
+            *expiry = Expiry::of(ttl_ms, clock_ms.zip(ttl_ms).and_then(|(clock, ms)| Date::new(clock + ms)));
+        }
+        let mut digest = Digest::default();
+        digest.add(&record);
+        digest
+    }
+
+    #[test]
+    fn only_a_field_that_is_about_to_expire_may_be_missing_on_one_side() {
+        const EXPIRY: Option<&str> = Some("another expiry of a field");
+        let original = hash(&[("kept", None), ("soon", Some(105)), ("late", Some(900))], None);
+        for (fields, expected) in [
+            (&[("late", Some(910)), ("soon", Some(100)), ("kept", None)][..], None),
+            (&[("kept", None), ("late", Some(900))], None),
+            (&[("kept", None), ("soon", Some(105))], Some("other contents")),
+            (&[("soon", Some(105)), ("late", Some(900))], Some("other contents")),
+            (&[("kept", None), ("soon", Some(105)), ("late", Some(911))], EXPIRY),
+            (&[("kept", None), ("soon", Some(900)), ("late", Some(105))], EXPIRY),
+            (&[("kept", None), ("soon", None), ("late", Some(900))], EXPIRY),
+            (&[("kept", Some(105)), ("soon", Some(105)), ("late", Some(900))], EXPIRY),
+        ] {
+            let copy = hash(fields, None);
+            for [a, b] in [[&original, &copy], [&copy, &original]] {
+                assert_eq!(difference(Some(a), Some(b), 100, 10, Features::ALL), expected, "{fields:?}");
+            }
+        }
+        let is_missed = |ttl_ms| {
+            let key = hash(&[("a", Some(105)), ("b", ttl_ms)], None);
+            difference(Some(&key), None, 100, 10, Features::ALL).is_some()
+        };
+        assert_eq!([Some(110), Some(111), None].map(is_missed), [false, true, true]);
+    }
+
+    #[test]
+    fn a_hash_is_current_only_with_the_dates_of_its_fields() {
+        let dated = |ttl_ms, clock_ms| hash(&[("a", Some(ttl_ms)), ("b", None)], Some(clock_ms));
+        let original = dated(9000, 70_000);
+        let copies = [dated(69_000, 10_000), dated(9001, 70_000), hash(&[("b", None)], None)];
+        let current =
+            |excused_ms| copies.each_ref().map(|it| is_current(&original, it, 0, excused_ms, Features::ALL));
+        assert_eq!([0, 9001].map(current), [[true, false, false], [true, false, true]]);
+    }
+
+    #[test]
+    fn a_large_hash_that_keeps_losing_fields_still_shows_a_missing_one() {
+        let fields = Vec::from_iter((1..=10_000).map(|number| (number.to_string(), Some(number * 10))));
+        let original = hash(&fields, Some(0));
+        let differs =
+            |fields| difference(Some(&original), Some(&hash(fields, Some(0))), 100, 100, Features::ALL);
+        assert_eq!([&fields[15..], &fields[15..9999]].map(differs), [None, Some("other contents")]);
     }
 }

@@ -1,15 +1,19 @@
 //! Turns the parts of a collection into Redis transactions that build it under a temporary name, its *draft*.
 //!
 //! Each transaction has the same result when it runs twice in a row, as it may after a lost connection.
+//!
+//! The fields of a draft expire like any others, so its length proves nothing once it has deadlines. A hash that may get
+//! some therefore begins with a *marker*: an extra field that never expires, and shows that the draft was not lost.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use haystack_elements::{Element, elements_of, groups_of};
+use haystack_elements::{Element, deadlines_of, elements_of, groups_of};
 use haystack_wire::layout::part::Part;
 use haystack_wire::layout::stream::Metadata;
 use haystack_wire::layout::stream::groups::{Consumer, Group, Pending, Record};
+use haystack_wire::message::data::Expiry;
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::{SLOTS, slot_of};
 use haystack_wire::unlisted_variant;
@@ -38,7 +42,11 @@ pub(super) struct Draft {
     kind: Type,
     features: Features,
     /// The number of elements in the transactions so far.
-    pub(super) length: u64,
+    length: u64,
+    id: u64,
+    /// The name of the marker, once it has been added.
+    marker: Option<String>,
+    pub(super) has_deadlines: bool,
     is_started: bool,
     /// The consumer groups so far.
     groups: Vec<Group>,
@@ -52,7 +60,17 @@ impl Draft {
         let suffix = format!("~haystack-draft-{id:016x}{}", tag(slot.0));
         let long = [name, suffix.as_bytes()].concat();
         let name = if slot_of(&long) == slot { long.into() } else { suffix.into() };
-        Self { name, kind, features, length: 0, is_started: false, groups: Vec::new() }
+        Self {
+            name,
+            kind,
+            features,
+            length: 0,
+            id,
+            marker: None,
+            has_deadlines: false,
+            is_started: false,
+            groups: Vec::new(),
+        }
     }
 
     fn command(&self, verb: &str, arguments: &[&str]) -> Cmd {
@@ -65,9 +83,12 @@ impl Draft {
         command
     }
 
-    /// The transactions that add a part. The last reply of each is the draft's length.
-    pub(super) fn add(&mut self, part: &Part) -> Vec<Vec<Cmd>> {
-        let mut transactions = vec![self.insertions(part)];
+    /// The transactions that add a part. The last reply of each should be [`Self::expected_reply`]. `date_of` gives the
+    /// Unix time at which a field expires.
+    pub(super) fn add(&mut self, part: &Part, date_of: impl Fn(Expiry) -> Option<u64>) -> Vec<Vec<Cmd>> {
+        let mut insertions = self.insertions(part);
+        self.add_deadlines(part, date_of, &mut insertions);
+        let mut transactions = vec![insertions];
         if self.kind == Type::Stream && part.is_last {
             // The insertions cannot be repeated once the counters are set, unless they begin a new draft.
             transactions.extend((!part.is_whole()).then(Vec::new));
@@ -81,10 +102,40 @@ impl Draft {
             Type::Stream => "XLEN",
             _ => unlisted_variant(),
         };
+        let check = match &self.marker {
+            Some(marker) if self.has_deadlines => self.command("HEXISTS", &[marker]),
+            _ => self.command(length, &[]),
+        };
         for commands in &mut transactions {
-            commands.extend([self.command("PEXPIRE", &[DRAFT_TTL_MS]), self.command(length, &[])]);
+            commands.extend([self.command("PEXPIRE", &[DRAFT_TTL_MS]), check.clone()]);
         }
         transactions
+    }
+
+    /// The last reply to the latest transaction, if the draft is intact.
+    pub(super) fn expected_reply(&self) -> u64 {
+        if self.has_deadlines { 1 } else { self.length + u64::from(self.marker.is_some()) }
+    }
+
+    /// The command that must precede the draft's renaming, if any. It deletes a draft whose fields have all expired.
+    pub(super) fn unmark(&self) -> Option<Cmd> {
+        self.marker.as_ref().map(|marker| self.command("HDEL", &[marker]))
+    }
+
+    fn add_deadlines(
+        &mut self,
+        part: &Part,
+        date_of: impl Fn(Expiry) -> Option<u64>,
+        commands: &mut Vec<Cmd>,
+    ) {
+        let mut fields = BTreeMap::<u64, Vec<Vec<u8>>>::new();
+        for (date, field) in deadlines_of(part).into_iter().filter_map(|it| Some((date_of(it.1)?, it.0))) {
+            fields.entry(date).or_default().push(field.into());
+        }
+        self.has_deadlines |= !fields.is_empty();
+        commands.extend(
+            fields.iter().map(|(date, all)| self.with("HPEXPIREAT", (date, "FIELDS", all.len(), all))),
+        );
     }
 
     fn insertions(&mut self, part: &Part) -> Vec<Cmd> {
@@ -95,6 +146,10 @@ impl Draft {
                 // This is the only way to make a stream that has never had an entry.
                 commands.push(self.command("XGROUP CREATE", &["group", "0", "MKSTREAM"]));
                 commands.push(self.command("XGROUP DESTROY", &["group"]));
+            } else if self.kind == Type::Hash && !(part.is_whole() && part.deadlines.is_empty()) {
+                let marker = format!("~haystack-draft-{:016x}", self.id);
+                commands.push(self.command("HSET", &[&marker, ""]));
+                self.marker = Some(marker);
             }
         } else if self.kind == Type::List {
             // This undoes an earlier run of the same transaction.

@@ -8,7 +8,7 @@ use haystack_client::core::data::{Answer, Request};
 use haystack_client::{Connection, Error, SlotRange, Usage, Version, Wait};
 use haystack_wire::database::{DRAFT_PREFIX, Database};
 use haystack_wire::ids::{LogIndex, Slot};
-use haystack_wire::message::data::{Event, Pattern, Query, Response};
+use haystack_wire::message::data::{Event, Feed, Pattern, Query, Response};
 use haystack_wire::slot::slot_of;
 
 use super::databases::Size;
@@ -36,8 +36,20 @@ impl History {
     pub(super) fn begin(connection: &mut Connection, prefixes: BTreeSet<Bytes>) -> Result<Self, Error> {
         let mut prefixes = Vec::from_iter(prefixes);
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        Self::watch(connection, prefixes.into_iter().map(Pattern::Prefix))
+    }
+
+    /// Makes the cluster record what expires, in all databases.
+    pub(super) fn of_expiries(connection: &mut Connection) -> Result<Self, Error> {
+        Self::watch(connection, [Pattern::Feed(Feed::Expiries)])
+    }
+
+    fn watch(
+        connection: &mut Connection,
+        patterns: impl IntoIterator<Item = Pattern>,
+    ) -> Result<Self, Error> {
         let watch = |pattern| Watch { cursor: Cursor::new(slots_of(&pattern)), pattern };
-        let mut history = Self(prefixes.into_iter().map(Pattern::Prefix).map(watch).collect());
+        let mut history = Self(patterns.into_iter().map(watch).collect());
         history.read(connection, drop)?;
         Ok(history)
     }

@@ -1,17 +1,18 @@
 //! Reads keys from Redis as records.
 //!
 //! The keys' types and [sizes] come first. Small keys are then read whole, many in one pipeline, and large ones in pages,
-//! so that neither this process nor the source buffers much. Each page is followed by its key's [expiry].
+//! so that neither this process nor the source buffers much. Each page is followed by its key's [expiry],
+//! and each pipeline by the deadlines of its [fields].
 
 mod expiry;
+mod fields;
 mod sizes;
 
 use std::time::Instant;
 
 use bytes::Bytes;
-use haystack_elements::{Element, elements_of, parse_id, part_of};
+use haystack_elements::{Element, parse_id, part_of};
 use haystack_wire::database::{Database, reserved_prefix};
-use haystack_wire::layout::part::Part;
 use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::layout::stream::Metadata;
 use haystack_wire::message::client::KEY_LIMIT;
@@ -28,11 +29,10 @@ use crate::clock::{now, unix_ms};
 use crate::failure::Failure;
 use crate::lines::Record;
 use expiry::Lifetime;
+use fields::FieldExpiry;
 
 /// The approximate size of the replies to one pipeline.
 const PIPELINE_BYTES: u64 = 4 << 20;
-/// The codes of the errors that a server gives only for a command that it knows.
-const KEY_CODES: [&str; 4] = ["NOPERM", "WRONGTYPE", "MOVED", "ASK"];
 
 /// The results of one pipeline. Keys are in their stored form, and times to live count from [`Reader::origin`].
 #[derive(Default)]
@@ -62,6 +62,8 @@ struct Reading {
     length: u64,
     /// Whether the type and length are those of a copy, and were not measured. The read then ends just beyond that length.
     is_presumed: bool,
+    /// Whether that length may count fields that expire before they are read.
+    may_shrink: bool,
     /// The expected memory of one reply.
     bytes: u64,
     /// The number of elements per page, or `None` if one command reads them all.
@@ -118,10 +120,10 @@ impl Reader {
         mut batch: Batch,
         mut visit: impl FnMut(Batch) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        // Servers before Redis 7.4 and Valkey 9 have no field expiry, and do not know this command.
-        let probe = pending.iter().find(|key| key.kind == Some(Type::Hash));
-        let probe = server.run(probe.map(|key| command("HPTTL", &key.name, &["FIELDS", "1", ""])))?;
-        let has_field_expiry = !probe.iter().any(is_unknown_command);
+        let field_expiry = FieldExpiry::ask(server, &pending)?;
+        for hash in pending.iter_mut().filter(|key| key.kind == Some(Type::Hash)) {
+            hash.may_shrink = field_expiry != FieldExpiry::Unused;
+        }
         loop {
             let mut keys = Vec::new();
             let mut bytes = 0;
@@ -130,8 +132,8 @@ impl Reader {
                 keys.push(key);
             }
             pending.extend(self.read_pages(server, keys, &mut batch)?);
-            if has_field_expiry {
-                find_field_expiry(server, &mut batch)?;
+            if field_expiry == FieldExpiry::Possible {
+                self.find_deadlines(server, &mut batch)?;
             }
             self.find_dates(server, &mut batch.records)?;
             visit(std::mem::take(&mut batch))?;
@@ -246,7 +248,7 @@ impl Reading {
     fn shortfall(&self, page: usize) -> Option<Problem> {
         let read = self.read + page as u64;
         let length = self.length;
-        (read < length)
+        (read < length && !self.may_shrink)
             .then(|| Cause::Changed.with(format!("its length was {length}, but Redis returned {read}")))
     }
 
@@ -301,10 +303,6 @@ impl Reading {
     }
 }
 
-fn is_unknown_command(reply: &Value) -> bool {
-    matches!(reply, Value::ServerError(error) if !KEY_CODES.contains(&error.code()))
-}
-
 fn parse_elements(kind: Type, reply: Value) -> Option<Vec<Element>> {
     let string = |value| if let Value::BulkString(bytes) = value { Some(Bytes::from(bytes)) } else { None };
     let text = |value| String::from_redis_value(value).ok();
@@ -326,24 +324,4 @@ fn parse_elements(kind: Type, reply: Value) -> Option<Vec<Element>> {
         });
     }
     Some(elements)
-}
-
-/// Reports the hashes of a batch that have fields with a time to live.
-fn find_field_expiry(server: &mut Server, Batch { records, problems }: &mut Batch) -> Result<(), Failure> {
-    let parts = records.iter().filter_map(|record| Some((&record.key, record.part.as_deref()?)));
-    let hashes = parts.filter(|(_, part)| part.kind == Type::Hash && !part.rows.is_empty());
-    let ask = |(key, part): (&Bytes, &Part)| {
-        let mut command = command("HPTTL", Database::split(key).1, &["FIELDS", &part.rows.len().to_string()]);
-        for field in elements_of(part) {
-            command.arg(&field.words()[0][..]);
-        }
-        command
-    };
-    for ((key, _), reply) in hashes.clone().zip(server.run(hashes.map(ask))?) {
-        match decode::<Vec<i64>>(reply) {
-            Ok(ttls) if ttls.iter().all(|ttl| *ttl < 0) => {}
-            found => problems.push((key.clone(), found.err().unwrap_or(Cause::FieldExpiry.into()))),
-        }
-    }
-    Ok(())
 }

@@ -45,7 +45,7 @@ impl Cause {
 
     /// Whether the key's data is copied, although a feature of the key is lost.
     const fn is_copied(self) -> bool {
-        matches!(self, Self::ConsumerGroups | Self::FieldExpiry)
+        matches!(self, Self::ConsumerGroups)
     }
 
     /// The name in JSON, and the explanation with its remedy.
@@ -126,7 +126,12 @@ impl Cause {
             ),
             Self::FieldExpiry => (
                 "field_expiry",
-                "copied WITHOUT the expiry of fields, which is not supported. Delete those fields, or store them as keys",
+                direction.pick(
+                    "NOT copied: the cluster's feature level has no deadlines of hash fields. Run `haystackctl upgrade \
+                     finalize`, and import again",
+                    "NOT copied: the destination has no deadlines of hash fields. Export to Valkey 9, Redis 7.4 or later, \
+                     or remove the deadlines with HPERSIST",
+                ),
             ),
         };
         (kind, message.to_owned())
@@ -146,7 +151,7 @@ impl Problem {
 
     /// Whether Redis's key holds something that the cluster cannot.
     pub(super) const fn is_about_contents(&self) -> bool {
-        matches!(self.cause, Cause::TooLarge | Cause::Module | Cause::FieldExpiry | Cause::ConsumerGroups)
+        matches!(self.cause, Cause::TooLarge | Cause::Module | Cause::ConsumerGroups)
     }
 }
 

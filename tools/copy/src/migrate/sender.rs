@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
-use haystack_wire::message::data::Date;
+use haystack_wire::message::data::{Date, Expiry};
 use redis::{Cmd, InfoDict, ServerError, Value, cmd};
 
 use super::encode::{Draft, fails_if_repeated};
@@ -29,6 +29,8 @@ pub(super) enum Sent {
     /// Another client has created the key meanwhile.
     Kept,
     Rejected(String),
+    /// The key has fields with deadlines, which the server does not support.
+    LacksFieldExpiry,
     /// The key was not written, for a reason that is not specific to it.
     Failed(Failure),
 }
@@ -48,6 +50,8 @@ pub(super) struct Sender {
     pub(super) server: Server,
     mode: Mode,
     features: Features,
+    /// `None` until a record needs it.
+    has_field_expiry: Option<bool>,
     /// The time from which the records' times to live count, and the server's clock at that time.
     origin: Instant,
     origin_unix_ms: u64,
@@ -74,6 +78,7 @@ impl Sender {
         let micros = micros.unwrap_or_else(|| unix_ms() * 1000);
         Ok(Self {
             features: server.features(),
+            has_field_expiry: None,
             server,
             mode,
             origin,
@@ -89,7 +94,8 @@ impl Sender {
 
     /// Writes a record, now or in a later call. The parts of a collection must be consecutive.
     pub(super) fn push(&mut self, record: Record) -> Result<(), Failure> {
-        let Some(part) = record.part.as_ref().filter(|part| !part.is_whole()) else {
+        let is_unsupported = record.has_deadlines() && !self.has_field_expiry(&record)?;
+        let Some(part) = record.part.as_ref().filter(|part| !part.is_whole() || is_unsupported) else {
             self.queue_bytes += record.memory();
             self.queue.push(record);
             return if self.queue_bytes >= QUEUE_BYTES { self.flush() } else { Ok(()) };
@@ -97,7 +103,11 @@ impl Sender {
         self.check_room(record.memory())?;
         let mut key = self.open.take().unwrap_or_else(|| self.key(&record));
         key.deadline_ms = self.deadline_ms(&record);
-        let transactions = key.draft.as_mut().map(|draft| draft.add(part)).unwrap_or_default();
+        if is_unsupported {
+            key.failure.get_or_insert(Sent::LacksFieldExpiry);
+        }
+        let transactions =
+            key.draft.as_mut().map(|draft| draft.add(part, |it| self.date_of(it))).unwrap_or_default();
         // Each transaction has its own pipeline, so that only the latest one can be repeated.
         let result = transactions.into_iter().try_for_each(|transaction| {
             if key.failure.is_none() {
@@ -120,7 +130,7 @@ impl Sender {
         let mut keys = Vec::from_iter(records.iter().map(|record| self.key(record)));
         let transactions =
             keys.iter_mut().zip(&records).map(|(key, record)| match (&mut key.draft, &record.part) {
-                (Some(draft), Some(part)) => draft.add(part).remove(0),
+                (Some(draft), Some(part)) => draft.add(part, |it| self.date_of(it)).remove(0),
                 _ => vec![self.set(key, &record.value)],
             });
         let transactions = transactions.collect();
@@ -156,7 +166,19 @@ impl Sender {
     }
 
     fn deadline_ms(&self, record: &Record) -> Option<u64> {
-        record.ttl_ms.map(|ms| record.date.map_or(self.origin_unix_ms + ms, Date::get))
+        self.date_of(Expiry::of(record.ttl_ms, record.date))
+    }
+
+    /// The server's Unix time at which a key or field expires.
+    fn date_of(&self, expiry: Expiry) -> Option<u64> {
+        expiry.new_ttl_ms().map(|ms| expiry.date().map_or(self.origin_unix_ms + ms, Date::get))
+    }
+
+    fn has_field_expiry(&mut self, record: &Record) -> Result<bool, Failure> {
+        if self.has_field_expiry.is_none() {
+            self.has_field_expiry = Some(self.server.has_field_expiry(Database::split(&record.key).1)?);
+        }
+        Ok(self.has_field_expiry == Some(true))
     }
 
     fn set(&self, key: &Key, value: &[u8]) -> Cmd {
@@ -180,7 +202,10 @@ impl Sender {
         let mut transactions = Vec::new();
         let mut garbage = Vec::new();
         for Key { name, deadline_ms, draft, failure } in keys {
-            let Some(Draft { name: draft, .. }) = draft else { continue };
+            let Some(draft) = draft else { continue };
+            let unmark = draft.unmark();
+            let expires = deadline_ms.is_some() || draft.has_deadlines;
+            let draft = draft.name;
             if let Some(failure) = failure {
                 garbage.push(draft);
                 self.finished.push((name, failure));
@@ -193,8 +218,9 @@ impl Sender {
                 Some(ms) => command("PEXPIREAT", &draft, &[&ms.to_string()]),
                 None => command("PERSIST", &draft, &[]),
             };
-            transactions.push(vec![expire, rename, command("UNLINK", &draft, &[])]);
-            complete.push((name, draft, deadline_ms.is_some()));
+            transactions
+                .push(unmark.into_iter().chain([expire, rename, command("UNLINK", &draft, &[])]).collect());
+            complete.push((name, draft, expires));
         }
         self.is_uncertain = !complete.is_empty();
         for ((name, draft, expires), reply) in complete.into_iter().zip(self.transact(transactions)?) {
@@ -202,7 +228,8 @@ impl Sender {
                 // The draft remained to be deleted.
                 Ok(Value::Int(1)) => Sent::Kept,
                 Ok(_) => Sent::Written,
-                // The first run has renamed the draft, or the key's time is up. The verification finds any other cause.
+                // The first run has renamed the draft, or the time of the key or of all its fields is up.
+                // The verification finds any other cause.
                 Err(Sent::Rejected(why))
                     if why.starts_with("ERR ") && (self.server.has_resent || expires) =>
                 {
@@ -273,9 +300,9 @@ impl Sender {
 impl Key {
     /// Notes the result of the transaction that added the draft's latest part.
     fn check(&mut self, reply: Result<Value, Sent>) {
-        let length = self.draft.as_ref().map_or(0, |draft| draft.length);
+        let expected = self.draft.as_ref().map_or(0, Draft::expected_reply);
         self.failure = match reply {
-            Ok(found) if found == Value::Int(length as i64) => None,
+            Ok(found) if found == Value::Int(expected as i64) => None,
             Ok(_) => Some(Sent::Rejected("its temporary key was changed or evicted".to_owned())),
             Err(failure) => Some(failure),
         };

@@ -29,6 +29,8 @@ const PROCESSES_MAX: usize = 64;
 /// The field of `INFO` that has the server's Unix time, in microseconds.
 pub(super) const CLOCK_FACT: &str = "server_time_usec";
 const RECONNECT_PERIOD: Duration = Duration::from_millis(100);
+/// The codes of the errors that a server gives only for a command that it knows.
+const KEY_CODES: [&str; 4] = ["NOPERM", "WRONGTYPE", "MOVED", "ASK"];
 
 /// Whether a server has a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -190,7 +192,7 @@ impl Endpoint {
 pub(super) struct Server {
     pub(super) endpoint: Rc<Endpoint>,
     link: Option<Link>,
-    database: u32,
+    pub(super) database: u32,
     /// The reply to `INFO` on the latest connection.
     facts: InfoDict,
     /// Whether the latest pipeline was sent more than once.
@@ -235,6 +237,12 @@ impl Server {
             has_no_touch: version.is_some() && is_at_least([7, 2]),
             tells_dates: self.facts.contains_key(&CLOCK_FACT) && is_at_least([7, 0]),
         }
+    }
+
+    /// Whether the server can expire the fields of a hash, as from Redis 7.4 and Valkey 9 on. Their reported versions do
+    /// not tell, so this asks about a key that the server owns.
+    pub(super) fn has_field_expiry(&mut self, name: &[u8]) -> Result<bool, Failure> {
+        Ok(!self.run([command("HPTTL", name, &["FIELDS", "1", ""])])?.iter().any(is_unknown_command))
     }
 
     pub(super) const fn is_connected(&self) -> bool {
@@ -417,6 +425,10 @@ pub(super) fn command(verb: &str, key: &[u8], arguments: &[&str]) -> Cmd {
     }
     command.arg(key).arg(arguments);
     command
+}
+
+pub(super) fn is_unknown_command(reply: &Value) -> bool {
+    matches!(reply, Value::ServerError(error) if !KEY_CODES.contains(&error.code()))
 }
 
 pub(super) fn error_text(error: &ServerError) -> String {

@@ -46,6 +46,7 @@ pub(super) struct Sample {
     /// The replicas that keep up with this server.
     pub(super) replicas: Vec<Address>,
     expired: u64,
+    pub(super) expired_fields: u64,
     pub(super) evicted: u64,
     /// By command, or by `command|subcommand` since Redis 7.
     calls: BTreeMap<String, Calls>,
@@ -89,6 +90,8 @@ impl Sample {
             is_cluster: number("cluster_enabled") == 1,
             sizes: databases::sizes(text),
             expired: number("expired_keys"),
+            // Redis and Valkey have different names for it.
+            expired_fields: number("expired_subkeys") + number("expired_fields"),
             evicted: number("evicted_keys"),
             calls: calls.collect(),
         }
@@ -149,7 +152,17 @@ impl Survey {
 
     /// The most keys that the feed can have named although no client has changed their contents.
     pub(super) fn harmless_changes(&self) -> u64 {
-        self.0.iter().map(|sample| sample.expired).sum::<u64>() + self.evicted() + self.pfcounts()
+        let expired: u64 = self.0.iter().map(|sample| sample.expired).sum();
+        expired + self.expired_fields() + self.evicted() + self.pfcounts()
+    }
+
+    fn expired_fields(&self) -> u64 {
+        self.0.iter().map(|sample| sample.expired_fields).sum()
+    }
+
+    /// The number of fields that have expired since an `earlier` survey.
+    pub(super) fn fields_expired_since(&self, earlier: &Self) -> u64 {
+        self.expired_fields().saturating_sub(earlier.expired_fields())
     }
 
     pub(super) fn pfcounts(&self) -> u64 {

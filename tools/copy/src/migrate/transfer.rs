@@ -81,7 +81,7 @@ impl<'a> Transfer<'a> {
             ignores_clients: asked.ignore_clients,
             connection: context.open()?,
             client: context.client()?,
-            writer: Writer::new(mode),
+            writer: Writer::new(mode).at_level_of(context)?,
             evictions: ClusterEvictions::begin(context)?,
             value_limit,
             start: now(),
@@ -216,10 +216,12 @@ fn read_timed(
     visit: Visit<'_>,
 ) -> Result<(), ReadError> {
     reader::read(connection, keys, &mut |record, version| {
-        // The cluster may keep a key beyond its date, but Redis will not.
-        let left_ms = record.date.map_or(u64::MAX, |date| date.get().saturating_sub(unix_ms()));
-        let ttl_ms = record.ttl_ms.map(|ms| ms.min(left_ms) + redis.elapsed_ms());
-        visit(Record { ttl_ms, ..record }, version)
+        let record = record.retimed(|ms, date| {
+            // The cluster may keep a key or field beyond its date, but Redis will not.
+            let left_ms = date.map_or(u64::MAX, |date| date.get().saturating_sub(unix_ms()));
+            ms.min(left_ms) + redis.elapsed_ms()
+        });
+        visit(record, version)
     })
 }
 

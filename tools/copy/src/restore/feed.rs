@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use haystack_client::{Connection, Error, Refusal};
 
-use super::selection::{Chunks, Expiries, Selection};
+use super::chunks::Chunks;
+use super::selection::{Expiries, Selection};
 use crate::backup::{Source, Summary, Totals};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
@@ -37,12 +38,12 @@ pub fn write_all(
     // Only the cluster of the backup can have a gateway that owns its unacknowledged deliveries.
     let is_origin =
         connection.map().map_err(|error| context.failure(&error, false))?.cluster == summary.header.cluster;
+    let mut writer = Writer::for_backup(Mode::InPlace).at_level_of(context)?;
+    writer.unacked = is_origin.then(Unacked::default);
     let (sender, receiver) = sync_channel(BATCHES);
     let mut progress = Progress { meter: Meter::new(), total: summary.totals.records };
     let (report, read) = thread::scope(|scope| {
         let reader = scope.spawn(move || read(chunks, selection, resumed, interrupted, &sender));
-        let mut writer = Writer::for_backup(Mode::InPlace);
-        writer.unacked = is_origin.then(Unacked::default);
         let report = Loader::new(connection, receiver, &mut progress).in_bundles().run(&mut writer);
         (report, reader.join().expect("the reader does not panic"))
     });
@@ -95,7 +96,7 @@ fn read(
                 } else {
                     continue;
                 }
-                record.ttl_ms = selection.ttl_ms(&record);
+                let record = record.retimed(|ms, _| selection.remaining_ms(ms));
                 bytes += record.memory();
                 batch.push(Line { number: 0, span: 0, content: Content::Record(record) });
             }

@@ -6,15 +6,17 @@ use bytes::Bytes;
 use haystack_client::{Connection, Error};
 use haystack_wire::internal::unacked_queue;
 
+use super::chunks::Chunks;
 use super::conflicts::Conflicts;
 use super::queues::Queues;
-use super::selection::{Chunks, Expiries, Selection};
+use super::selection::{Expiries, Selection};
 use crate::backup::{Source, Summary};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::lines::Record;
 use crate::meter::Meter;
 use crate::writer::unacked::{Unacked, holds_unacked};
-use crate::writer::{Mode, Outcome, Writer};
+use crate::writer::{LACKS_FIELD_EXPIRY, Mode, Outcome, Writer};
 
 /// The number of records between two checks for a signal.
 const BATCH_RECORDS: usize = 1024;
@@ -62,10 +64,12 @@ impl<'a> Merge<'a> {
         connection: &'a mut Connection,
         selection: &'a Selection<'a>,
         overwrites: bool,
-    ) -> Self {
-        let mut writer = Writer::for_backup(if overwrites { Mode::Overwrite } else { Mode::Keep });
+        context: &Context,
+    ) -> Result<Self, Failure> {
+        let mode = if overwrites { Mode::Overwrite } else { Mode::Keep };
+        let mut writer = Writer::for_backup(mode).at_level_of(context)?;
         writer.unacked = Some(Unacked::default());
-        Self {
+        Ok(Self {
             connection,
             selection,
             overwrites,
@@ -73,7 +77,7 @@ impl<'a> Merge<'a> {
             queues: Queues::default(),
             meter: Meter::new(),
             tally: Tally::default(),
-        }
+        })
     }
 
     /// Writes what `convert` makes of each selected record; its error is a reserved name. `queues` are the keys that
@@ -130,8 +134,7 @@ impl<'a> Merge<'a> {
             let (skipped, batch): (Vec<_>, Vec<_>) =
                 batch.into_iter().partition(|record| self.queues.skips(&record.key));
             skipped.iter().filter(|record| record.is_last()).for_each(|unacked| self.skip(unacked));
-            let outcomes =
-                self.writer.write(self.connection, &batch, &|record| self.selection.ttl_ms(record));
+            let outcomes = self.writer.write(self.connection, &batch, &|ms| self.selection.remaining_ms(ms));
             batch.into_iter().zip(outcomes).for_each(|(record, outcome)| self.count(record, outcome));
             if self.tally.stop.is_none() {
                 self.tally.conflicts.compare(self.connection);
@@ -179,6 +182,9 @@ impl<'a> Merge<'a> {
             Outcome::Drafted | Outcome::Skipped | Outcome::NotSent => {}
             Outcome::Invalid(reason) => _ = tally.refused.get_or_insert((record.key, reason)),
             Outcome::Oversized(error) => _ = tally.refused.get_or_insert((record.key, error.to_string())),
+            Outcome::LacksFieldExpiry => {
+                _ = tally.refused.get_or_insert((record.key, LACKS_FIELD_EXPIRY.to_owned()))
+            }
             Outcome::Failed(error) | Outcome::Unknown(_, error) => {
                 tally.stop.get_or_insert(error);
             }

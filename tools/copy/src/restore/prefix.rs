@@ -86,7 +86,7 @@ pub fn restore_prefix(
     let summary = source.verify(|record| {
         if selection.matches(record) {
             matched += u64::from(record.is_last());
-            has_expiring |= record.ttl_ms.is_some();
+            has_expiring |= record.ttl_ms.is_some() || record.has_deadlines();
             queues.extend(
                 unacked_queue(&record.key).filter(|_| holds_unacked(record)).map(Bytes::copy_from_slice),
             );
@@ -119,7 +119,7 @@ pub fn restore_prefix(
     let interrupted = stop_after_cleanup()?;
     let overwrites = matches!(existing, Existing::Overwrite { .. });
     let queues = Vec::from_iter(queues);
-    let merge = Merge::new(&mut connection, selection, overwrites);
+    let merge = Merge::new(&mut connection, selection, overwrites, context)?;
     let tally = merge.run(&source, &summary, &queues, &|record| Some(Ok(record)), &interrupted);
     let conflicts = &tally.conflicts;
     // Copies come after all originals, so that none takes the name of a key in the backup.
@@ -127,7 +127,7 @@ pub fn restore_prefix(
     let copies = match existing {
         Existing::Copy(suffix) if may_copy => {
             let queues = Vec::from_iter(queues.iter().filter_map(|queue| suffix.name(queue, conflicts)));
-            let merge = Merge::new(&mut connection, selection, false);
+            let merge = Merge::new(&mut connection, selection, false, context)?;
             merge.run(&source, &summary, &queues, &|record| suffix.copy(record, conflicts), &interrupted)
         }
         _ => Tally { is_complete: true, ..Tally::default() },
@@ -232,7 +232,7 @@ fn missing_copies(tally: &Tally, copies: &Tally, context: &Context) -> Option<Fa
     Some(unfinished(&cause, [tally, copies], "Some kept keys may lack their copy"))
 }
 
-/// Connects, and measures the backup's age for a selection that has keys with a time to live.
+/// Connects, and measures the backup's age for a selection that has keys or fields with a time to live.
 fn connect(
     summary: &Summary,
     expiring: Option<&mut Selection<'_>>,

@@ -1,6 +1,5 @@
 //! Which records of a backup are restored, and with what time to live.
 
-use std::fs::File;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -9,8 +8,7 @@ use haystack_wire::internal::{is_listed, unacked_queue};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::archive::{Header, Item, Reader, Summary};
-use crate::backup::source::{Source, unusable};
+use crate::archive::Header;
 use crate::clock::{now, unix_ms};
 use crate::context::say;
 use crate::failure::{Exit, Failure};
@@ -18,10 +16,6 @@ use crate::lines::Record;
 use crate::output::{count, will_expire};
 use crate::units::about_time;
 use crate::wall_clocks::Clocks;
-
-/// Records are sorted by key in chunks of this size, which interleaves the pages of about 64 partitions so that they
-/// are written in parallel. In file order, a whole page would go to one partition while the others are idle.
-const CHUNK_BYTES: usize = 24 << 20;
 
 /// The records to restore.
 pub struct Selection<'a> {
@@ -96,12 +90,12 @@ impl<'a> Selection<'a> {
         self.drops_expired && self.has_expired(record)
     }
 
-    /// The time to live for a write that is sent now. It is at least 1 ms.
-    pub(super) fn ttl_ms(&self, record: &Record) -> Option<u64> {
-        record.ttl_ms.map(|ms| if self.drops_expired { ms.saturating_sub(self.age_ms()).max(1) } else { ms })
+    /// What a time to live in the backup becomes in a write that is sent now. It is at least 1 ms.
+    pub(super) fn remaining_ms(&self, ttl_ms: u64) -> u64 {
+        if self.drops_expired { ttl_ms.saturating_sub(self.age_ms()).max(1) } else { ttl_ms }
     }
 
-    fn age_ms(&self) -> u64 {
+    pub(super) fn age_ms(&self) -> u64 {
         (self.age + (now() - self.start)).as_millis() as u64
     }
 
@@ -134,56 +128,4 @@ pub struct ExpiryJson {
     expired: u64,
     /// The number of expired keys that were left out.
     dropped: u64,
-}
-
-/// Reads the matching records of a verified backup again.
-pub(super) struct Chunks<'a> {
-    name: &'a str,
-    /// The backup's reader; `None` once it has reached the end.
-    reader: Option<Reader<&'a File>>,
-    summary: &'a Summary,
-    selection: &'a Selection<'a>,
-}
-
-impl<'a> Chunks<'a> {
-    pub(super) fn new(
-        source: &'a Source,
-        summary: &'a Summary,
-        selection: &'a Selection<'a>,
-    ) -> Result<Self, Failure> {
-        let name = source.name();
-        let reader = source.reread().map_err(|defect| unusable(name, &defect))?;
-        Ok(Self { name, reader: Some(reader), summary, selection })
-    }
-
-    /// The matching records in the next [`CHUNK_BYTES`] of the backup, in key order. Returns an empty vector if no
-    /// record matches, and `None` after the last chunk.
-    pub(super) fn next(&mut self) -> Result<Option<Vec<Record>>, Failure> {
-        let Some(reader) = &mut self.reader else { return Ok(None) };
-        let mut chunk = Vec::new();
-        let mut bytes = 0;
-        while bytes < CHUNK_BYTES {
-            match reader.next().map_err(|defect| unusable(self.name, &defect))? {
-                Item::Records(records) => {
-                    // Count non-matching records towards the chunk size too, because one matching record keeps its
-                    // whole block in memory.
-                    bytes += records.iter().map(Record::memory).sum::<usize>();
-                    chunk.extend(records.into_iter().filter(|record| self.selection.matches(record)));
-                }
-                Item::End(again) if again == *self.summary => {
-                    self.reader = None;
-                    break;
-                }
-                Item::End(_) => {
-                    return Err(Failure::usage(
-                        "the file was modified during the restore, so the cluster may have keys of another backup",
-                    ));
-                }
-            }
-        }
-        // Each page is already sorted, so the stable sort only has to merge the pages. It keeps the parts of a
-        // collection in order.
-        chunk.sort_by(|a, b| a.key.cmp(&b.key));
-        Ok(Some(chunk))
-    }
 }

@@ -23,6 +23,8 @@ pub(super) struct Draft {
     pub(super) key: Bytes,
     /// The version that the latest part gave the draft.
     pub(super) version: Option<Version>,
+    /// Whether a written part had fields that expire.
+    has_deadlines: bool,
     kind: Type,
     /// The number of accepted rows.
     length: u64,
@@ -57,6 +59,7 @@ impl Draft {
         Self {
             key,
             version: None,
+            has_deadlines: false,
             kind,
             length: 0,
             entries: 0,
@@ -91,6 +94,12 @@ impl Draft {
         Ok(())
     }
 
+    /// Notes that the transaction of `part` has succeeded.
+    pub(super) fn note_written(&mut self, part: &Part, version: Version) {
+        self.version = Some(version);
+        self.has_deadlines |= !part.deadlines.is_empty();
+    }
+
     /// The transaction that adds a part, and with the last part gives the collection its `key` and `expiry`. It deletes
     /// the draft instead if a condition fails.
     pub(super) fn transaction(&self, key: &Bytes, part: &Part, expiry: Expiry) -> Transaction {
@@ -101,15 +110,22 @@ impl Draft {
         });
         let part = counted.as_ref().unwrap_or(part);
         let delete = Op { key: self.key.clone(), action: Action::Delete };
-        let then = if part.is_last && *key != self.key {
+        // Under its real key, a hash loses fields between two parts, which changes its version or even deletes it. No
+        // other client writes there, so a draft that has no time to live cannot lose anything else, and needs no test.
+        let is_in_place = *key == self.key;
+        let may_have_shrunk = is_in_place && self.has_deadlines;
+        let may_shrink = may_have_shrunk || is_in_place && !part.deadlines.is_empty();
+        let then = if part.is_last && !is_in_place {
             let action = edit(part, Base::Moved(self.key.clone()), expiry);
             vec![Op { key: key.clone(), action }, delete.clone()]
         } else {
             let base = if self.version.is_some() { Base::Own } else { Base::Empty };
-            let expiry = if part.is_last { expiry } else { Expiry::After(DRAFT_TTL_MS) };
+            let until_next = if may_shrink { Expiry::Never } else { Expiry::After(DRAFT_TTL_MS) };
+            let expiry = if part.is_last { expiry } else { until_next };
             vec![Op { key: self.key.clone(), action: edit(part, base, expiry) }]
         };
-        let is_intact = self.version.map(|it| Condition { key: self.key.clone(), test: Test::Version(it) });
+        let version = self.version.filter(|_| !may_have_shrunk);
+        let is_intact = version.map(|it| Condition { key: self.key.clone(), test: Test::Version(it) });
         Transaction { conditions: Vec::from_iter(is_intact), then, otherwise: vec![delete] }
     }
 }
@@ -121,6 +137,29 @@ mod tests {
     use haystack_wire::slot::SLOTS;
 
     use super::*;
+
+    #[test]
+    fn a_hash_under_its_real_key_may_lose_fields_between_its_parts() {
+        let lines = include_str!("../../../../tests/fuzz/seeds/lines/deadlines").lines().skip(1);
+        let parts =
+            Vec::from_iter(lines.map(|it| crate::lines::parse_json(it.as_bytes()).unwrap().part.unwrap()));
+        let key = Bytes::from("sessions");
+        // For each transaction, whether it tests the draft's version, and whether the draft then has a time to live.
+        let safeguards = |draft_key: Bytes, order: [usize; 3]| {
+            let mut draft = Draft::new(draft_key, Type::Hash);
+            order.map(|number| {
+                let transaction = draft.transaction(&key, &parts[number], Expiry::Never);
+                draft.note_written(&parts[number], haystack_wire::message::data::UNCOMMITTED);
+                (
+                    !transaction.conditions.is_empty(),
+                    transaction.then[0].action.expiry() != Some(Expiry::Never),
+                )
+            })
+        };
+        assert_eq!(safeguards(key.clone(), [0, 1, 2]), [(false, false); 3]);
+        assert_eq!(safeguards(key.clone(), [1, 0, 2]), [(false, true), (true, false), (false, false)]);
+        assert_eq!(safeguards(draft_key(&key, 7), [0, 1, 2]), [(false, true), (true, true), (true, false)]);
+    }
 
     #[test]
     #[ignore = "tests/run full-size"]

@@ -24,6 +24,7 @@ use super::draft::{self, Draft};
 use super::{Mode, Outcome, Ttl, invalid};
 use crate::fate::{Fate, Settled, is_backpressure, is_lost, is_oversized};
 use crate::lines::Record;
+use crate::lines::deadlines::retime_fields;
 
 /// The maximum number of attempts of a put. Reaching it requires a separate fault for every attempt.
 const PUT_ATTEMPTS_MAX: u32 = 16;
@@ -138,11 +139,17 @@ impl<'a> Flight<'a> {
     /// The next write as a transaction, unless it is a CAS.
     pub(super) fn transaction(&self) -> Transaction {
         let record @ Record { key, value, .. } = &*self.record;
+        let mut part = self.parts.front().map(Cow::Borrowed);
         let (mode, expiry) = match &self.stage {
-            Stage::Transaction(mode, ttl_ms) => (*mode, Expiry::of(ttl_ms(record), record.date)),
+            Stage::Transaction(mode, remaining) => {
+                if let Some(part) = part.as_mut().filter(|part| !part.deadlines.is_empty()) {
+                    retime_fields(part.to_mut(), |ms, _| remaining(ms));
+                }
+                (*mode, Expiry::of(record.ttl_ms.map(remaining), record.date))
+            }
             _ => (Mode::Overwrite, Expiry::of(record.ttl_ms, None)),
         };
-        let mut transaction = match (self.parts.front(), &self.draft) {
+        let mut transaction = match (part.as_deref(), &self.draft) {
             (None, _) => Transaction::single(key.clone(), Action::Put { value: value.clone(), expiry }),
             (Some(part), None) => Transaction::single(key.clone(), draft::edit(part, Base::Empty, expiry)),
             (Some(part), Some(draft)) => draft.transaction(key, part, expiry),
@@ -212,8 +219,9 @@ impl<'a> Flight<'a> {
                     Step::End(Outcome::Written { existed: previous(results).is_some() })
                 }
                 Verdict::Then(_) => {
-                    self.parts.pop_front();
-                    self.draft.iter_mut().for_each(|draft| draft.version = Some(*at));
+                    if let (Some(part), Some(draft)) = (self.parts.pop_front(), &mut self.draft) {
+                        draft.note_written(&part, *at);
+                    }
                     self.attempts = 0;
                     if self.parts.is_empty() { Step::End(Outcome::Drafted) } else { Step::Continue }
                 }
@@ -294,7 +302,7 @@ mod tests {
         let ticket = || Ticket { cluster: ClusterId([0; 16]), session, seq: 1, key: "k".into() };
         let expired = |maybe_applied| Error::SessionExpired { ticket: ticket(), maybe_applied };
         let record = Record::string("k".into(), "v".into());
-        let flight = || Flight::new(Cow::Borrowed(&record), Stage::Transaction(Mode::Keep, &|_| None));
+        let flight = || Flight::new(Cow::Borrowed(&record), Stage::Transaction(Mode::Keep, &|ms| ms));
         let step =
             |answer: Result<Answer, Error>, resolving| Flight { resolving, ..flight() }.step(answer, 0);
         let unknown = |error| Step::End(Outcome::Unknown(Some(ticket()), error));

@@ -19,8 +19,10 @@ mod saved;
 mod splits;
 mod target;
 
+use std::borrow::Cow;
+
 use haystack_copy::backup::{BackupJson, Source, describe, shape};
-use haystack_copy::restore::{Existing, ExpiryJson, Selection, restore_prefix, write_all};
+use haystack_copy::restore::{Existing, ExpiryJson, Pruner, Selection, restore_prefix, write_all};
 use haystack_copy::{JOBS_RETURN, holds_unacked};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -63,7 +65,10 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     let saved = asked.file.is_dir().then(|| Saved::read(&asked.file)).transpose().map_err(not_begun)?;
     let mut sizes = Sizes::new();
     let mut has_unacked = false;
+    let mut pruner = Pruner::default();
     let summary = source.verify(|record| {
+        sizes.has_deadlines |= record.has_deadlines();
+        let Some(record) = &pruner.prune(&selection, Cow::Borrowed(record)) else { return };
         if selection.drops(record) {
             sizes.expiring += u64::from(record.is_last())
         } else {
@@ -89,7 +94,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
         let checked = target.check(&sizes, true)?;
         let clocks = target.read_clocks()?;
         let floor = choose_floor(&clocks, asked, &summary.header)?;
-        if sizes.expiring > 0 {
+        if sizes.expiring > 0 || sizes.has_deadlines {
             selection.measure_age(&clocks, &summary.header)?;
         }
         Ok((checked, floor))

@@ -266,11 +266,7 @@ fn whatever_the_cluster_cannot_hold_is_reported() {
     );
     redis.run(&format!("RPUSH list {}{}", "x ".repeat(5000), "y".repeat(1_100_000)));
     redis.run(&format!("HSET hash f v; XGROUP CREATECONSUMER jobs g {}", "c".repeat(1001)));
-    let mut expected = json!({ "too_large": 2, "invalid_name": 1, "database": 1, "consumer_groups": 1 });
-    // Only newer servers can expire a field.
-    if redis::cmd("HEXPIRE").arg(("hash", 900, "FIELDS", 1, "f")).exec(&mut redis.connection).is_ok() {
-        expected["field_expiry"] = 1.into();
-    }
+    let expected = json!({ "too_large": 2, "invalid_name": 1, "database": 1, "consumer_groups": 1 });
     redis.run("SELECT 17; SET high v");
     let library = "#!lua name=lib\nredis.register_function('f', function() end)";
     redis::cmd("FUNCTION").arg(("LOAD", library)).exec(&mut redis.connection).unwrap();

@@ -236,11 +236,18 @@ fn a_restore_is_refused_before_it_writes_unless_the_keys_of_every_shape_fit() {
     let scored = |count| Vec::from_iter((0..count).map(|n: u32| json!([n.to_string(), n])));
     let used_by =
         |cluster: &Cluster| cluster.ask(&["status"])["nodes"][0]["memory"]["used_bytes"].as_u64().unwrap();
+    let expiring = |count| {
+        let fields = Vec::from_iter((0..count).map(|n: u32| json!([n.to_string(), "v"])));
+        let deadline = |n: u32| json!({ "field": n.to_string(), "ttl_ms": 86_400_000 + n * 7919 % 100_000 });
+        json!({ "type": "hash", "elements": fields, "deadlines": Vec::from_iter((0..count).map(deadline)) })
+    };
     let shapes = [
         (21_000, json!({ "value": "v".repeat(60), "ttl_ms": 86_400_000 })),
         (13_000, json!({ "type": "set", "elements": elements(10), "ttl_ms": 86_400_000 })),
         (6000, json!({ "type": "zset", "elements": scored(10) })),
         (45, json!({ "type": "list", "elements": elements(5000) })),
+        (4000, expiring(10)),
+        (10, expiring(5000)),
     ];
     for (count, mut line) in shapes {
         let source = &Cluster::found(1, &["--partitions=1"]);

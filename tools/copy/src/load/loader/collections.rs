@@ -55,7 +55,7 @@ impl<P: Pipe, W: Watcher> Loader<'_, P, W> {
         let Collections { records, lines, open, .. } = std::mem::take(&mut self.collections);
         self.collections.open = open;
         self.last = Some(now());
-        let outcomes = writer.write(self.strings.pipe, &records, &|record| record.ttl_ms);
+        let outcomes = writer.write(self.strings.pipe, &records, &|ms| ms);
         for ((record, (number, span)), outcome) in records.iter().zip(lines).zip(outcomes) {
             self.report.input_bytes += span;
             self.note_part(record, number, outcome);

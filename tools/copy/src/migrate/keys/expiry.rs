@@ -7,12 +7,12 @@
 use bytes::Bytes;
 use haystack_wire::database::Database;
 use haystack_wire::message::data::{Date, TTL_MAX_MS};
-use redis::{InfoDict, Value, cmd};
+use redis::{Cmd, InfoDict, Value, cmd};
 
 use super::super::reply::decode;
 use super::super::report::Problem;
-use super::super::server::{CLOCK_FACT, Server, command};
-use super::{Reader, Reading, is_unknown_command};
+use super::super::server::{CLOCK_FACT, Server, command, is_unknown_command};
+use super::{Reader, Reading};
 use crate::failure::Failure;
 use crate::lines::Record;
 
@@ -29,36 +29,57 @@ pub(super) struct Lifetime {
 /// The reply for a key's next page, and its lifetime, or `None` if it has expired or was deleted.
 type Page = (Value, Result<Option<Lifetime>, Problem>);
 
+/// Runs commands that ask for dates, and returns their replies and the server's clock after them. `None` if the server does
+/// not tell both.
+pub(super) fn run_with_clock(
+    server: &mut Server,
+    commands: impl Iterator<Item = Cmd>,
+) -> Result<Option<(Vec<Value>, u64)>, Failure> {
+    if server.refuses_dates || !server.features().tells_dates {
+        return Ok(None);
+    }
+    let mut replies = server.run(commands.chain([cmd("INFO").arg("server").clone()]))?;
+    let info = replies.pop().and_then(|reply| decode::<InfoDict>(reply).ok());
+    let clock_us = info.and_then(|info| info.get::<u64>(CLOCK_FACT));
+    server.refuses_dates = clock_us.is_none();
+    Ok(clock_us.map(|clock_us| (replies, clock_us / 1000)))
+}
+
 impl Reader {
     /// Asks for the next page of each key.
     pub(super) fn ask_for_pages(&self, server: &mut Server, keys: &[Reading]) -> Result<Vec<Page>, Failure> {
         let commands =
             |verb| keys.iter().flat_map(move |it| [it.page_command(), command(verb, &it.name, &[])]);
-        if !keys.is_empty() && !server.refuses_dates && server.features().tells_dates {
-            let mut replies =
-                server.run(commands("PEXPIRETIME").chain([cmd("INFO").arg("server").clone()]))?;
-            let info = replies.pop().and_then(|reply| decode::<InfoDict>(reply).ok());
-            let has_dates = replies.iter().skip(1).step_by(2).all(|reply| matches!(reply, Value::Int(_)));
-            if let Some(clock_us) = info.and_then(|info| info.get::<u64>(CLOCK_FACT)).filter(|_| has_dates) {
-                return Ok(
-                    self.pages(replies, |date| (date.saturating_sub(clock_us / 1000), Date::new(date)))
-                );
+        if !keys.is_empty()
+            && let Some((replies, clock_ms)) = run_with_clock(server, commands("PEXPIRETIME"))?
+        {
+            if replies.iter().skip(1).step_by(2).all(|reply| matches!(reply, Value::Int(_))) {
+                return Ok(self.pages(replies, Some(clock_ms)));
             }
             server.refuses_dates = true;
         }
-        Ok(self.pages(server.run(commands("PTTL"))?, |ttl_ms| (ttl_ms, None)))
+        Ok(self.pages(server.run(commands("PTTL"))?, None))
     }
 
-    /// Pairs replies that have just arrived. `expiry` turns the second one into a time to live and a date.
-    fn pages(&self, replies: Vec<Value>, expiry: impl Fn(u64) -> (u64, Option<Date>)) -> Vec<Page> {
+    /// Pairs replies that have just arrived. The second of each pair tells the lifetime.
+    fn pages(&self, replies: Vec<Value>, clock_ms: Option<u64>) -> Vec<Page> {
+        let lifetime = self.lifetimes(clock_ms);
+        let mut replies = replies.into_iter();
+        std::iter::from_fn(|| Some((replies.next()?, decode(replies.next()?).map(&lifetime)))).collect()
+    }
+
+    /// Interprets numbers that have just arrived: dates if the server's clock is given, and otherwise times to live. A key
+    /// or field that does not exist has no lifetime.
+    pub(super) fn lifetimes(&self, clock_ms: Option<u64>) -> impl Fn(i64) -> Option<Lifetime> + use<> {
         // The server has answered before now, so no copy expires early.
         let elapsed_ms = self.elapsed_ms();
-        let lifetime = |number: i64| match u64::try_from(number).map(&expiry) {
-            Ok((ms, date)) => Some(Lifetime { ttl_ms: Some(ms.min(TTL_MAX_MS) + elapsed_ms), date }),
+        move |number| match u64::try_from(number) {
+            Ok(ms) => Some(Lifetime {
+                ttl_ms: Some(ms.saturating_sub(clock_ms.unwrap_or(0)).min(TTL_MAX_MS) + elapsed_ms),
+                date: clock_ms.and(Date::new(ms)),
+            }),
             Err(_) => (number != MISSING).then(Lifetime::default),
-        };
-        let mut replies = replies.into_iter();
-        std::iter::from_fn(|| Some((replies.next()?, decode(replies.next()?).map(lifetime)))).collect()
+        }
     }
 
     /// Gives the keys that expire their exact dates, if they lack them. Servers before Redis 7 do not tell them.

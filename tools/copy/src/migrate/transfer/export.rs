@@ -137,6 +137,9 @@ impl Transfer<'_> {
                 Sent::Rejected(why) => {
                     self.report.add(database, &database.key(&name), Cause::Rejected.with(why))
                 }
+                Sent::LacksFieldExpiry => {
+                    self.report.add(database, &database.key(&name), Cause::FieldExpiry.into())
+                }
                 Sent::Failed(failure) => result = result.and(Err(failure)),
             }
         }

@@ -93,7 +93,7 @@ impl<'t, 'a> Follower<'t, 'a> {
         let source = Source::open(topology, transfer.prefix, transfer.database)?;
         source.check_primaries()?;
         let guard = Guard::begin(transfer, source.lanes.iter().map(|lane| lane.database).collect())?;
-        let others = Others::new(asked, transfer.occupied_databases()?);
+        let others = Others::new(asked, guard.occupied.clone());
         transfer.report.follows = true;
         Ok(Self {
             transfer,

@@ -216,8 +216,7 @@ impl Transfer<'_> {
         stored: &mut Stored,
     ) -> Result<(), Failure> {
         self.progress(records)?;
-        let remaining =
-            |record: &Record| Some(record.ttl_ms?.saturating_sub(reader.elapsed_ms()).clamp(1, TTL_MAX_MS));
+        let remaining = |ms: u64| ms.saturating_sub(reader.elapsed_ms()).clamp(1, TTL_MAX_MS);
         let outcomes = self.writer.write(&mut self.connection, records, &remaining);
         let mut stop = None;
         for (key, outcome) in records.iter().map(|record| record.key.clone()).zip(outcomes) {
@@ -233,6 +232,7 @@ impl Transfer<'_> {
                 Outcome::Oversized(error) => {
                     stored.problems.push((key, Cause::TooLarge.with(error.to_string())))
                 }
+                Outcome::LacksFieldExpiry => stored.problems.push((key, Cause::FieldExpiry.into())),
                 Outcome::Failed(error) => stop = stop.or(Some(error)),
                 Outcome::Unknown(_, error) => stop = Some(error),
             }

@@ -15,6 +15,7 @@ use super::super::evictions::RedisEvictions;
 use super::super::remote::Shard;
 use super::super::report::Cause;
 use super::super::server::{Presence, Server};
+use super::super::survey::Sample;
 use super::filter::{Balance, Filter};
 use super::{Transfer, name_of};
 use crate::collections::spool::Spool;
@@ -175,8 +176,11 @@ impl Transfer<'_> {
         database: Database,
         mut census: Census,
     ) -> Result<(), Failure> {
-        // Keys without a time to live may have been evicted between the two listings.
-        if census.permanent > census.listed && RedisEvictions::ask(server)? == RedisEvictions::Any {
+        // Keys without a time to live may have been evicted, or have lost their last fields, between the two listings.
+        if census.permanent > census.listed
+            && (RedisEvictions::ask(server)? == RedisEvictions::Any
+                || Sample::ask(server)?.expired_fields > 0)
+        {
             census.permanent = census.listed;
         }
         // The size is read last, so keys that expire during the verification cannot make it too large.

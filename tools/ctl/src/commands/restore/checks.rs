@@ -6,14 +6,16 @@ use haystack_copy::lines::Record;
 use haystack_copy::restore::FLIGHTS;
 use haystack_elements::{Element, elements_of};
 use haystack_wire::codec::VARINT_MAX;
+use haystack_wire::layout::hash;
 use haystack_wire::layout::part::Part;
 use haystack_wire::layout::size::{Size, estimate};
+use haystack_wire::level::Feature;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::rows::{Head, Index, ROW_BYTES_MAX, Type};
 use haystack_wire::slot::{SLOTS, slot_of};
 
-use crate::commands::status::{View, counter};
+use crate::commands::status::{Levels, View, counter};
 use crate::{output, units};
 
 /// The memory that a write takes until its reply is acknowledged.
@@ -23,6 +25,9 @@ const ESTIMATE_BYTES_MAX: u64 = 4 << 20;
 
 /// A row may have this many bytes beyond two values.
 const ROW_FRAMING_BYTES: u64 = (ROW_BYTES_MAX - 2 * VALUE_LIMIT) as u64;
+
+/// The bytes of a stored deadline, and of a date.
+const TIME_BYTES: usize = 8;
 
 #[derive(Default)]
 struct Longest {
@@ -51,6 +56,17 @@ impl Share {
         self.size += size;
         self.packed += packed;
     }
+
+    /// Adds the two rows of a field's deadline (daemon/store/src/fields.rs) to the collection with this number. The
+    /// field's subkey has `shared` bytes in common with the previous one that expires.
+    fn add_deadline(&mut self, number: u64, subkey: usize, shared: usize, has_date: bool) {
+        let times = if has_date { 2 * TIME_BYTES } else { TIME_BYTES };
+        let by_field = 1 + subkey;
+        self.add(Size::of_row(number, by_field, times), estimate::row(by_field, 1 + shared, times, false));
+        // Neighbors in time may come from different log entries.
+        let by_time = 1 + TIME_BYTES + subkey;
+        self.add(Size::of_row(number, by_time, 0), estimate::row(by_time, 1 + TIME_BYTES / 2, 0, true));
+    }
 }
 
 /// The sizes of a backup's records.
@@ -66,8 +82,10 @@ pub(super) struct Sizes {
     longest: Longest,
     /// The same for rows, which may hold several values.
     longest_row: Longest,
-    /// The number of records with a time to live, including any that are dropped.
+    /// The number of keys that have a time to live or may lose all their fields, including any that are dropped.
     pub(super) expiring: u64,
+    /// Whether a field has a deadline, including any that are dropped.
+    pub(super) has_deadlines: bool,
 }
 
 impl Sizes {
@@ -79,7 +97,10 @@ impl Sizes {
         let slot = &mut self.slots[usize::from(slot_of(key).0)];
         self.collections += u64::from(part.as_ref().is_some_and(|part| part.offset == 0));
         if record.is_last() {
-            self.expiring += u64::from(ttl_ms.is_some());
+            let may_become_empty =
+                |part: &Part| part.kind == Type::Hash && part.deadlines.len() == part.rows.len();
+            let may_vanish = self.has_deadlines && part.as_deref().is_some_and(may_become_empty);
+            self.expiring += u64::from(ttl_ms.is_some() || may_vanish);
             let head = part.as_deref().map(head_of);
             let size = head.as_ref().map_or(Size::of_record(key.len(), value.len()), |head| {
                 Size::of_collection(key.len(), self.collections, head)
@@ -99,6 +120,11 @@ impl Sizes {
             self.last_ttl_ms = *ttl_ms;
             key[..].clone_into(&mut self.last_key);
         }
+        if record.has_deadlines() {
+            // The head holds the earliest deadline, under which a schedule lists the key. That costs as much as a time to
+            // live. Counting it for each part overestimates only large hashes, and by little.
+            slot.add(Size::of_expiry(key.len()), estimate::expiry(key.len()));
+        }
         let mut rows: Vec<_> = part.iter().flat_map(|part| part.stored_rows()).collect();
         rows.sort_unstable_by(|a, b| (a.index, &a.subkey).cmp(&(b.index, &b.subkey)));
         // The parts of a sorted set follow its scores, so neighbors among its names come from different log entries.
@@ -106,6 +132,11 @@ impl Sizes {
         for (at, row) in rows.iter().enumerate() {
             let previous = rows[..at].last().filter(|previous| previous.index == row.index);
             let shared = previous.map_or(0, |previous| shared(&previous.subkey, &row.subkey));
+            if row.index == Index::Deadlines {
+                let has_date = hash::expiry_of(row.value.as_deref()).date().is_some();
+                slot.add_deadline(self.collections, row.subkey.len(), shared, has_date);
+                continue;
+            }
             let has_version = at == 0 || is_mixed && row.index == Index::Names;
             let bytes = row.value.as_ref().map_or(0, |value| value.len());
             let packed = estimate::row(row.subkey.len(), shared, bytes, has_version);
@@ -140,6 +171,19 @@ impl Sizes {
         let all = total(&self.slots);
         (free < all.size.bytes)
             .then(|| (u128::from(free) * u128::from(all.packed) / u128::from(all.size.bytes)) as u64)
+    }
+
+    /// Returns the reason if the daemon that sent `status` is at a feature level that cannot hold the backup.
+    pub(super) fn missing_feature(&self, status: &Status) -> Option<String> {
+        let level = Levels::current(status);
+        (self.has_deadlines && !level.has(Feature::FieldExpiry)).then(|| {
+            format!(
+                "it has deadlines of hash fields, which need feature level {}, and {} is at {level}. Run `haystackctl \
+                 upgrade finalize`",
+                Feature::FieldExpiry.level(),
+                status.name
+            )
+        })
     }
 
     /// Returns the reason if the daemon that sent `status` would refuse the longest value.
@@ -244,6 +288,25 @@ mod tests {
         let mut half = status_of(1);
         half.groups[2].replicas.remove(0);
         assert_eq!(sizes.misfit(&view_of([half]), &status(63, needed - 1, 6600), false), None);
+    }
+
+    #[test]
+    fn deadlines_need_their_feature_level_and_may_empty_a_hash() {
+        let mut sizes = Sizes::new();
+        let missing = |sizes: &Sizes, level: u64| {
+            let counters = vec![("cluster.feature_level".into(), level)];
+            sizes.missing_feature(&Status { counters, ..status_of(1) }).unwrap_or_default()
+        };
+        assert_eq!(missing(&sizes, 8), "");
+        sizes.has_deadlines = true;
+        assert!(missing(&sizes, 8).contains("n1 is at 8. Run `haystackctl upgrade finalize`"));
+        assert_eq!(missing(&sizes, 9), "");
+
+        for (elements, expiring) in [(json!([["a", ""], ["b", ""]]), 0), (json!([["a", ""]]), 1)] {
+            let line = json!({ "key": "h", "type": "hash", "elements": elements, "deadlines": [["a", 7]] });
+            sizes.add(&haystack_copy::lines::parse_json(line.to_string().as_bytes()).unwrap());
+            assert_eq!(sizes.expiring, expiring);
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! `import --follow`.
 
 mod beside;
+mod deadlines;
 mod faults;
 mod random;
 mod readiness;

@@ -3,6 +3,7 @@
 //! `HAYSTACK_STORE_SEED` sets the seed of the random store.
 
 pub(super) mod contents;
+pub(super) mod deadlines;
 pub(super) mod generator;
 
 use std::fs::File;
@@ -36,10 +37,9 @@ pub(super) fn connect(client: &redis::Client) -> redis::Connection {
 }
 
 /// Builds a store with the generator's commands, and copies it in each way. Every tool must succeed at once.
-fn copy_in_every_way(seed: u64, fill: impl FnOnce(&mut Generator<'_>)) {
+fn copy_in_every_way(seed: u64, mut redis: Redis, fill: impl FnOnce(&mut Generator<'_>)) {
     let (source, client) = new_cluster();
     let mut port = connect(&client);
-    let mut redis = Redis::start(&[]);
     fill(&mut Generator::new(seed, &mut port));
     let original = Contents::read(&mut port);
     let [backup, dump] = ["backup", "dump"].map(|name| redis.dir.path().join(name).display().to_string());
@@ -60,12 +60,16 @@ fn copy_in_every_way(seed: u64, fill: impl FnOnce(&mut Generator<'_>)) {
 }
 
 #[test]
-#[ignore = "tests/run e2e: needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server and Valkey 9"]
 fn a_random_store_survives_every_tool() {
     let seed = seed();
-    // The largest collections take most of the time, so the default seed has none.
-    copy_in_every_way(seed, |generator| {
+    // Debian's Redis cannot expire fields.
+    let has_deadlines = seed % 3 != 2;
+    let redis = if has_deadlines { Redis::start_release(deadlines::VALKEY_9) } else { Redis::start(&[]) };
+    copy_in_every_way(seed, redis, |generator| {
+        generator.has_deadlines = has_deadlines;
         generator.fill();
+        // The largest collections take most of the time, so the default seed has none.
         if seed % 2 == 1 {
             generator.add_huge_collection();
         }
@@ -75,5 +79,7 @@ fn a_random_store_survives_every_tool() {
 #[test]
 #[ignore = "tests/run e2e: needs redis-server"]
 fn odd_states_survive_every_tool() {
-    copy_in_every_way(0, |generator| generator.run_script(include_str!("round_trip/odd_states.txt")));
+    copy_in_every_way(0, Redis::start(&[]), |generator| {
+        generator.run_script(include_str!("round_trip/odd_states.txt"))
+    });
 }

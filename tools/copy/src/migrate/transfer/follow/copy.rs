@@ -31,13 +31,32 @@ const ELEMENT_WEIGHT: u64 = 200;
 /// The most that a batch's read time adds to the tolerance for one key's deadline.
 const SHARED_READ_MS_MAX: u64 = 1000;
 
+/// How a comparison treats a field that is about to expire, and that one side lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expiring {
+    /// It is a difference. That is the safe choice if the key is then merely copied again.
+    Counts,
+    IsExcused,
+}
+
 impl Follower<'_, '_> {
-    /// Those of `names` that are not known to be equal on both sides.
+    /// Those of `names` that are not known to be equal on both sides, apart from fields that are just expiring.
     pub(super) fn outdated(
         &mut self,
         server: &mut Server,
         database: Database,
         names: &[Bytes],
+    ) -> Result<Vec<Bytes>, Failure> {
+        self.unequal(server, database, names, Expiring::IsExcused)
+    }
+
+    /// Those of `names` that are not known to be equal on both sides.
+    pub(super) fn unequal(
+        &mut self,
+        server: &mut Server,
+        database: Database,
+        names: &[Bytes],
+        expiring: Expiring,
     ) -> Result<Vec<Bytes>, Failure> {
         let reader = self.transfer.reader(database);
         let begun_ms = reader.elapsed_ms();
@@ -52,17 +71,20 @@ impl Follower<'_, '_> {
         })?;
         let read_ms = reader.elapsed_ms() - begun_ms;
         let excused_ms = if names.len() == 1 { read_ms } else { read_ms.min(SHARED_READ_MS_MAX) };
+        let soon_ms =
+            if expiring == Expiring::IsExcused { begun_ms + read_ms + EXPIRY_TOLERANCE_MS } else { 0 };
+        let features = server.features();
         let mut outdated = Vec::new();
         for name in names {
             let key = database.key(name);
             match originals.get(&key).zip(copies.get(&key)).filter(|_| !failed.contains(&key)) {
-                Some((original, (copy, _))) if is_current(original, copy, excused_ms, server.features()) => {
+                Some((original, (copy, _))) if is_current(original, copy, excused_ms, soon_ms, features) => {
                     self.transfer.report.verified += 1;
                     self.streams.note(database, name, original, server.features(), &self.transfer.meter)?;
                 }
                 // Only a read of this key alone tells a changed deadline from the delay of a slow batch.
-                Some((original, (copy, _))) if is_current(original, copy, read_ms, server.features()) => {
-                    outdated.extend(self.outdated(server, database, std::slice::from_ref(name))?);
+                Some((original, (copy, _))) if is_current(original, copy, read_ms, soon_ms, features) => {
+                    outdated.extend(self.unequal(server, database, std::slice::from_ref(name), expiring)?);
                 }
                 _ => outdated.push(name.clone()),
             }
@@ -182,6 +204,7 @@ impl Follower<'_, '_> {
         let test = |key: &Bytes| versions.get(key).map_or(Test::Absent, |version| Test::Version(*version));
         self.transfer.writer.conditions = keys.iter().map(|key| (key.clone(), test(key))).collect();
         self.used.insert(reader.database);
+        self.guard.expect_deadlines(records.iter().filter(|it| it.has_deadlines()).map(|it| &it.key));
         let earlier = stored.written.len();
         let result = self.transfer.store(reader, records, stored);
         self.guard.expect(stored.written[earlier..].iter().cloned());

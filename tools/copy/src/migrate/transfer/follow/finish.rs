@@ -82,7 +82,7 @@ impl Follower<'_, '_> {
         self.audit_cluster()?;
         if before.evicted() == after.evicted()
             && !self.transfer.report.has_problems()
-            && let Some(miscount) = self.compare_counts(&after)?
+            && let Some(miscount) = self.compare_counts(&before, &after)?
         {
             return Err(self.source.feed.fail(miscount));
         }
@@ -176,7 +176,11 @@ impl Follower<'_, '_> {
 
     /// Checks the feed and the pass against evidence that depends on neither. Only keys without a time to live are
     /// counted, since each side removes expired keys at its own pace. Returns the discrepancy, if any.
-    pub(super) fn compare_counts(&mut self, survey: &Survey) -> Result<Option<String>, Failure> {
+    pub(super) fn compare_counts(
+        &mut self,
+        before: &Survey,
+        survey: &Survey,
+    ) -> Result<Option<String>, Failure> {
         if !self.transfer.prefix.is_empty() {
             return Ok(None);
         }
@@ -184,16 +188,21 @@ impl Follower<'_, '_> {
         // These follow the count, so that they know of every key that it has met or missed.
         self.check_cluster()?;
         self.transfer.evictions.update(self.transfer.context)?;
-        let mut expected = BTreeMap::<Database, u64>::new();
+        let mut expected = BTreeMap::<Database, (u64, u64)>::new();
         for lane in
             self.source.lanes.iter().filter(|it| !self.transfer.evictions.has_evicted_in(it.database, b""))
         {
-            *expected.entry(lane.database).or_default() += survey.size(lane.node, lane.number).permanent();
+            let size = survey.size(lane.node, lane.number);
+            let (permanent, shrinking) = expected.entry(lane.database).or_default();
+            *permanent += size.permanent();
+            *shrinking += size.shrinking.unwrap_or(0);
         }
+        // A hash without a time to live also vanishes with its last field, on either side first.
+        let vanished = survey.fields_expired_since(before);
         Ok(counts.into_iter().find_map(|(database, size)| {
-            let theirs = *expected.get(&database)?;
+            let (theirs, shrinking) = *expected.get(&database)?;
             let ours = size.permanent();
-            (ours < theirs || ours > theirs && !self.others.has_keys()).then(|| {
+            (ours + shrinking < theirs || ours > theirs + vanished && !self.others.has_keys()).then(|| {
                 format!(
                     "the source counts {theirs} keys without a time to live for database {}, but the cluster has {ours}",
                     database.number()
@@ -207,8 +216,9 @@ impl Follower<'_, '_> {
 /// causes one message, and the source counts them.
 fn unexplained<'a>(late: &'a Mentions, before: &Survey, after: &Survey) -> Vec<(&'a Bytes, &'static str)> {
     let harmless = after.harmless_changes().saturating_sub(before.harmless_changes());
-    // Without a write, a key is removed only once in each database.
-    let mentions_max = before.databases().max(1) as u64 + u64::from(before.pfcounts() != after.pfcounts());
+    // Without a write, a key is removed only once in each database, but a hash can lose one field at a time.
+    let removals = before.databases().max(1) as u64 + after.fields_expired_since(before);
+    let mentions_max = removals + u64::from(before.pfcounts() != after.pfcounts());
     let mut written =
         Vec::from_iter(late.iter().filter(|(_, mentions)| **mentions > mentions_max.min(harmless)));
     let mut detail = LATE;

@@ -4,11 +4,14 @@
 //! only that version. It therefore never overwrites an application's write. The check also shows whether a verified copy
 //! has stayed as it is.
 
-use std::collections::{BTreeSet, HashSet};
+mod shrinks;
+
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
-use haystack_client::{ListOptions, Version};
+use haystack_client::{Error, ListOptions, Version};
 use haystack_wire::database::Database;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Event, EventKind, UNCOMMITTED};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -16,11 +19,14 @@ use super::super::super::history::History;
 use super::super::{LOOKUP_KEYS, Transfer};
 use crate::failure::{Exit, Failure};
 use crate::output::quoted;
+use shrinks::{Shrink, Shrinks};
 
 /// The most own writes to remember for an audit.
 const UNAUDITED_MAX: usize = 1 << 20;
 /// The most keys of other clients to remember, which take about 75 MB.
 const FOREIGN_MAX: usize = 1 << 22;
+/// The most hashes with deadlines whose origin is remembered, which take about 140 MB.
+const HASHES_MAX: usize = 1 << 22;
 
 /// Who wrote a key's version.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,6 +43,8 @@ pub(super) enum Origin {
 
 pub(super) struct Guard {
     history: History,
+    /// The changes that were read, but not judged yet, because a check has failed.
+    unjudged: Vec<Event>,
     /// The history when the import began.
     beginning: History,
     /// A hash of each existing key that another client has written since.
@@ -45,6 +53,13 @@ pub(super) struct Guard {
     pub(super) changed: BTreeSet<Bytes>,
     /// The databases that are copied.
     databases: BTreeSet<Database>,
+    /// The databases that had keys before the import.
+    pub(super) occupied: BTreeSet<Database>,
+    /// `None` if the cluster's feature level lets no field expire.
+    shrinks: Option<Shrinks>,
+    /// The origins of hashes with deadlines in the occupied databases, by a hash of the key. Once such a hash has lost a
+    /// field, its version no longer shows whether it is from before the import.
+    hashes: HashMap<u64, Origin>,
     /// The keys that the follower has written since the last check. Each explains one change.
     written: HashSet<Bytes>,
     unaudited: Option<Unaudited>,
@@ -70,14 +85,23 @@ impl Unaudited {
 impl Guard {
     pub(super) fn begin(transfer: &mut Transfer<'_>, databases: BTreeSet<Database>) -> Result<Self, Failure> {
         let prefixes = databases.iter().map(|database| transfer.stored_prefix(*database)).collect();
-        let history = History::begin(&mut transfer.connection, prefixes);
-        let history = history.map_err(|error| transfer.context.failure(&error, false))?;
+        let failed = |error| transfer.context.failure(&error, false);
+        let may_shrink =
+            transfer.context.requirement.level().is_some_and(|level| level.has(Feature::FieldExpiry));
+        // The shrinks begin first, so that they cover the whole history.
+        let shrinks =
+            may_shrink.then(|| Shrinks::begin(&mut transfer.connection)).transpose().map_err(failed)?;
+        let history = History::begin(&mut transfer.connection, prefixes).map_err(failed)?;
         Ok(Self {
             beginning: history.clone(),
             history,
+            unjudged: Vec::new(),
             foreign: HashSet::new(),
             changed: BTreeSet::new(),
             databases,
+            occupied: transfer.occupied_databases()?,
+            shrinks,
+            hashes: HashMap::new(),
             written: HashSet::new(),
             unaudited: None,
             may_lack_copies: false,
@@ -87,6 +111,12 @@ impl Guard {
     /// Notes keys that the follower has just written or deleted.
     pub(super) fn expect(&mut self, keys: impl IntoIterator<Item = Bytes>) {
         self.written.extend(keys);
+    }
+
+    /// Notes hashes that the follower is about to write with deadlines.
+    pub(super) fn expect_deadlines<'k>(&mut self, keys: impl Iterator<Item = &'k Bytes>) {
+        let keys = keys.filter(|key| self.occupied.contains(&Database::split(key).0));
+        self.hashes.extend(keys.map(|key| (xxh3_64(key), Origin::Own)));
     }
 
     /// Notes a version that was read back with the source's contents.
@@ -99,28 +129,35 @@ impl Guard {
     /// Notes the selected keys that other clients have changed. All of the follower's writes must have ended.
     pub(super) fn check(&mut self, transfer: &mut Transfer<'_>) -> Result<(), Failure> {
         let start = self.history.clone();
+        let is_complete =
+            self.read_changes(transfer).map_err(|error| transfer.context.failure(&error, false))?;
+        if !is_complete {
+            self.unaudited
+                .get_or_insert_with(|| Unaudited { start: start.clone(), versions: HashSet::new() });
+        }
+        self.note_shrinks();
         let mut maybe_evicted = Vec::new();
-        let is_complete = self.history.read(&mut transfer.connection, |Event { key, kind, .. }| {
-            if !is_selected(&self.databases, transfer.prefix, &key) {
-                return;
+        for Event { key, kind, .. } in std::mem::take(&mut self.unjudged) {
+            let id = xxh3_64(&key);
+            let is_removal = matches!(kind, EventKind::Expired | EventKind::Deleted);
+            if is_removal {
+                self.foreign.remove(&id);
             }
-            if matches!(kind, EventKind::Expired | EventKind::Deleted) {
-                self.foreign.remove(&xxh3_64(&key));
+            if is_removal || self.hashes.get(&id) == Some(&Origin::Earlier) {
+                self.hashes.remove(&id);
             }
             // If another client's change uses up the explanation, the follower's own change then lacks one.
             if kind == EventKind::Expired || self.written.remove(&key) {
-                return;
+                continue;
             }
-            // The copy does not keep the event's buffer in memory.
-            let key = Bytes::copy_from_slice(&key);
             if kind != EventKind::Deleted {
-                self.foreign.insert(xxh3_64(&key));
+                self.foreign.insert(id);
             } else if transfer.evictions.is_cached(&key, true) {
-                return maybe_evicted.push(key);
+                maybe_evicted.push(key);
+                continue;
             }
             self.changed.insert(key);
-        });
-        let is_complete = is_complete.map_err(|error| transfer.context.failure(&error, false))?;
+        }
         self.written.clear();
         if !is_complete && !self.has_evicted(transfer) {
             transfer.evictions.update_rules(transfer.context)?;
@@ -135,6 +172,12 @@ impl Guard {
                  Select only the source's keys with --prefix, or move them to a database of their own"
             );
             return Err(Failure::new(Exit::No, message));
+        } else if self.hashes.len() > HASHES_MAX {
+            let message = format!(
+                "--follow cannot keep track of more than {HASHES_MAX} hashes with deadlines in databases that already had \
+                 keys. Import into empty databases"
+            );
+            return Err(Failure::new(Exit::No, message));
         } else if is_complete {
             return Ok(());
         } else if !self.history.continues(&start) {
@@ -145,8 +188,50 @@ impl Guard {
             return Err(Failure::new(Exit::No, message));
         }
         self.may_lack_copies |= !has_evicted;
-        self.unaudited.get_or_insert(Unaudited { start, versions: HashSet::new() });
         Ok(())
+    }
+
+    /// Collects the new changes of the selected keys, without their values, and returns whether the cluster still had all.
+    /// A shrink is left out, unless it deletes the hash: then it counts as an expiry.
+    fn read_changes(&mut self, transfer: &mut Transfer<'_>) -> Result<bool, Error> {
+        let is_selected = |key: &[u8]| is_selected(&self.databases, transfer.prefix, key);
+        let events = &mut self.unjudged;
+        let is_complete = self.history.read(&mut transfer.connection, |Event { key, version, kind }| {
+            if is_selected(&key) {
+                // The copies do not keep the event's buffer in memory.
+                let kind =
+                    if matches!(kind, EventKind::Put(_)) { EventKind::Put(Bytes::new()) } else { kind };
+                events.push(Event { key: Bytes::copy_from_slice(&key), version, kind });
+            }
+        })?;
+        let Some(shrinks) = &mut self.shrinks else { return Ok(is_complete) };
+        // Each own write is one change, so without further changes there is no shrink. Reading the shrinks second makes
+        // them cover these changes.
+        let changes = events.iter().filter(|event| event.kind != EventKind::Expired).count();
+        shrinks.read(&mut transfer.connection, !is_complete || changes != self.written.len(), is_selected)?;
+        events.retain_mut(|event| match event.kind {
+            _ if !shrinks.explains(event) => true,
+            EventKind::Deleted => {
+                event.kind = EventKind::Expired;
+                true
+            }
+            _ => false,
+        });
+        Ok(is_complete)
+    }
+
+    /// Lets the new version of each shrunken hash keep its origin.
+    fn note_shrinks(&mut self) {
+        let Some(shrinks) = &mut self.shrinks else { return };
+        let passed = shrinks.recent.extract_if(|it| self.history.has_passed(&it.key, it.version));
+        for Shrink { key, version, .. } in passed.filter(|shrink| !shrink.is_final) {
+            if self.occupied.contains(&Database::split(&key).0) {
+                self.hashes.entry(xxh3_64(&key)).or_insert(Origin::Earlier);
+            }
+            if let Some(unaudited) = &mut self.unaudited {
+                unaudited.versions.insert(hash(&key, version));
+            }
+        }
     }
 
     /// Whether the cluster may have evicted a selected key.
@@ -161,7 +246,9 @@ impl Guard {
         } else if version == UNCOMMITTED {
             // The version could not be read, and no write that depends on it succeeds.
             Origin::Own
-        } else if self.beginning.has_passed(key, version) {
+        } else if self.beginning.has_passed(key, version)
+            || self.hashes.get(&xxh3_64(key)) == Some(&Origin::Earlier)
+        {
             Origin::Earlier
         } else if self.unaudited.as_ref().is_some_and(|it| !it.explains(key, version)) {
             Origin::Unknown

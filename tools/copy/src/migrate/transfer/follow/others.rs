@@ -23,6 +23,7 @@ use super::super::super::server::{Presence, Server};
 use super::super::super::source::Lane;
 use super::super::{LOOKUP_KEYS, name_of};
 use super::Follower;
+use super::copy::Expiring;
 use super::guard::{Origin, foreign_write};
 use super::register::Register;
 use crate::clock::now;
@@ -227,7 +228,7 @@ impl Follower<'_, '_> {
         let is_mirror = self.transfer.report.is_mirror;
         let earlier = if is_mirror { Vec::new() } else { self.extract_earlier(database, &mut names)? };
         self.others.has_shared |= self.others.may_overwrite && !earlier.is_empty();
-        Ok([earlier, self.outdated(server, database, &names)?].concat())
+        Ok([earlier, self.unequal(server, database, &names, Expiring::Counts)?].concat())
     }
 
     /// Removes the names of the earlier keys that must stay, and notes a conflict for each that differs from the

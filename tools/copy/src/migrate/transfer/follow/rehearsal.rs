@@ -80,7 +80,7 @@ impl Follower<'_, '_> {
         self.transfer.compare_settings(&self.source.topology)?;
         self.source.topology.confirm()?;
         let after = self.source.survey().clone();
-        let miscount = self.compare_counts(&after)?;
+        let miscount = self.compare_counts(&before, &after)?;
 
         // The feed and the counters now show every write that can have disturbed those copies and counts.
         self.source.feed.drain()?;

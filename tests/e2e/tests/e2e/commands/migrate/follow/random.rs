@@ -16,6 +16,7 @@ fn follow_random_writes(variable: &str, detail: Detail) {
     [3, 4096].into_iter().for_each(|elements| redis.fill(elements));
     let mut connection = redis.connect();
     let mut generator = Generator::new(seed(), &mut connection);
+    generator.has_deadlines = detail != Detail::Redis6;
     let mut write = || generator.change_small_key(&[0, 1, 15], "");
     (0..WRITES).for_each(|_| write());
     let follower = while_writing(&mut write, || Follower::start(&cluster, &redis.address));

@@ -26,6 +26,8 @@ struct Key {
     kind: String,
     ttl_ms: i64,
     value: Value,
+    /// For a hash, the time to live of each field in `value`.
+    field_ttls_ms: Vec<i64>,
 }
 
 /// The keys by database and name.
@@ -73,6 +75,10 @@ impl Contents {
                 let [ours, theirs] = [ours, theirs].map(|key| key.comparable(detail));
                 assert!(ours == theirs, "{about} differs: {}", difference(&ours, &theirs));
             }
+            for (at, (ours, theirs)) in ours.field_ttls_ms.iter().zip(&theirs.field_ttls_ms).enumerate() {
+                let is_equal = (ours - theirs).abs() < TTL_TOLERANCE_MS && ours.signum() == theirs.signum();
+                assert!(is_equal, "{about}: field {at} has the times to live {ours} and {theirs}");
+            }
         }
     }
 }
@@ -98,16 +104,18 @@ impl Key {
             pipeline.add_command(redis::Cmd::new().arg((before, name, after)).clone());
         }
         let replies: Vec<Value> = pipeline.query(connection).unwrap();
-        let key = |((kind, ttl_ms), reply): ((String, i64), Value)| {
+        let key = |(((kind, ttl_ms), reply), name): (((String, i64), Value), &Vec<u8>)| {
             let value = match &*kind {
                 "hash" => sorted(reply, 2),
                 "set" => sorted(reply, 1),
                 "zset" => sorted(parse_scores(reply), 2),
                 _ => reply,
             };
-            Self { kind, ttl_ms: ttl_ms.min(TTL_MAX_MS.cast_signed()), value }
+            let field_ttls_ms =
+                if kind == "hash" { field_ttls(connection, name, &value) } else { Vec::new() };
+            Self { kind, ttl_ms: ttl_ms.min(TTL_MAX_MS.cast_signed()), value, field_ttls_ms }
         };
-        heads.into_iter().zip(replies).map(key).collect()
+        heads.into_iter().zip(replies).zip(names).map(key).collect()
     }
 
     /// What PFCOUNT would return without looking at the registers, if this is a HyperLogLog with a valid cache.
@@ -127,6 +135,17 @@ impl Key {
             value => value.clone(),
         }
     }
+}
+
+/// The times to live of the fields in a reply to `HGETALL`. On a server without the command, no field expires.
+fn field_ttls(connection: &mut Connection, name: &[u8], reply: &Value) -> Vec<i64> {
+    let fields = Vec::from_iter(reply.as_sequence().unwrap().iter().step_by(2).map(bytes));
+    // Such a server repeats the arguments in its error, which the client library can parse only if they are text.
+    if cmd("HPTTL").exec(connection).is_err_and(|error| error.to_string().contains("unknown command")) {
+        return vec![-1; fields.len()];
+    }
+    let ttls: Vec<i64> = cmd("HPTTL").arg((name, "FIELDS", fields.len(), &fields)).query(connection).unwrap();
+    ttls.into_iter().map(|ms| ms.min(TTL_MAX_MS.cast_signed())).collect()
 }
 
 /// Sorts a reply by the first of every `width` items.

@@ -30,7 +30,11 @@ const KINDS: [&str; 8] = [
 ];
 /// The kinds up to here are the types.
 const TYPES: usize = 6;
+const HASH: usize = 1;
 const STREAM: usize = 5;
+/// Further commands for hashes, if their fields may expire.
+const DEADLINES: &str = "hsetex K ex 9000 fields 2 V V V V; hsetex K pxat T fields 1 V V; hexpire K 90000 fields 3 V V V; \
+    hpexpireat K T fields 2 V V; hgetex K px 9000000 fields 2 V V; hpersist K fields 3 V V V";
 const ANY_KIND: &str =
     "expire K T; pexpire K 9000000; pexpireat K T; persist K; copy K K replace; rename K K";
 
@@ -76,11 +80,13 @@ pub(in super::super) struct Generator<'a> {
     /// Whether the server is a real Redis. Old ones crash on the largest offsets, and all repeat binary names in their
     /// errors, which the client library cannot parse.
     is_redis: bool,
+    /// Whether the fields of hashes get deadlines.
+    pub(in super::super) has_deadlines: bool,
 }
 
 impl<'a> Generator<'a> {
     pub(in super::super) fn new(seed: u64, connection: &'a mut Connection) -> Self {
-        Self { rng: Rng::from_u64(seed), connection, keys: Vec::new(), is_redis: false }
+        Self { rng: Rng::from_u64(seed), connection, keys: Vec::new(), is_redis: false, has_deadlines: false }
     }
 
     /// Runs commands that `; ` or line feeds separate. All must succeed.
@@ -139,13 +145,20 @@ impl<'a> Generator<'a> {
         if self.rng.chance(0.05) {
             let template = self.pick(&["del K", "unlink K K", "pexpire K 1"]);
             return self.run_script(template);
+        } else if self.has_deadlines && kind == HASH && self.rng.chance(0.2) {
+            let lifetime = 1 + self.below(50);
+            return self.run_script(&format!("hsetex K px {lifetime} fields 1 V V"));
         }
         self.run_any(kind);
     }
 
     /// Runs a random command. Many do not suit their key's state, and fail.
     fn run_any(&mut self, kind: usize) {
-        let templates = if self.rng.chance(0.1) { ANY_KIND } else { KINDS[kind] };
+        let templates = match kind {
+            _ if self.rng.chance(0.1) => ANY_KIND,
+            HASH if self.has_deadlines && self.rng.chance(0.5) => DEADLINES,
+            _ => KINDS[kind],
+        };
         let template = self.pick(&Vec::from_iter(templates.split("; ")));
         if let Err(error) = self.command(template).exec(self.connection) {
             assert_matches!(
@@ -166,7 +179,11 @@ impl<'a> Generator<'a> {
     /// Creates a key with a value, field or member of this length, perhaps among short ones.
     fn add_value(&mut self, kind: usize, length: usize) {
         self.begin_key();
-        let add = KINDS[kind].split("; ").next().unwrap().replace(" I ", " * ");
+        let add = if kind == HASH && self.has_deadlines && self.rng.chance(0.7) {
+            "hsetex K ex 9000 fields 1 V V".to_owned()
+        } else {
+            KINDS[kind].split("; ").next().unwrap().replace(" I ", " * ")
+        };
         let (before, after) =
             if self.rng.chance(0.5) { add.split_once('V') } else { add.rsplit_once('V') }.unwrap();
         let long = format!("{before}x{length}{after}");
@@ -197,6 +214,11 @@ impl<'a> Generator<'a> {
                     pairs.iter().fold(&mut pipeline, |all, pair| all.cmd("xadd").arg(&key).arg("*").arg(pair))
                 }
             };
+            if kind == HASH && self.has_deadlines {
+                let fields = Vec::from_iter(names.iter().step_by(self.pick(&[1, 3, PART_ROWS_MAX])));
+                let seconds = self.pick(&[9000, 90_000]);
+                pipeline.cmd("hexpire").arg((&key, seconds, "fields", fields.len(), fields));
+            }
         }
         pipeline.exec(self.connection).unwrap();
         if kind == STREAM {
