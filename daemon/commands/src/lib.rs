@@ -26,6 +26,7 @@ pub mod event_classes;
 mod families;
 pub mod family;
 mod float;
+pub mod functions;
 pub mod glob;
 mod lane;
 pub mod limits;

@@ -10,6 +10,7 @@ mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::hash::BuildHasher as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use haystack_wire::database::{Database, SCRIPT_PREFIX};
 use haystack_wire::grant::Grant;
 use haystack_wire::message::data::Expiry;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN, digest};
+use rustc_hash::FxBuildHasher;
 use serde::{Deserialize, Serialize};
 
 use crate::access::check_key;
@@ -88,7 +90,24 @@ impl fmt::Display for Hash {
     }
 }
 
-/// A script to run.
+/// What an interpreter does with a source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    /// Runs a script.
+    Run,
+    /// Compiles and [loads](Scope::load) a script without running it.
+    Load,
+    /// Runs the function of a library that has exactly this name.
+    CallFunction(Bytes),
+    /// Runs the body of a library. The reply is an error, or its [functions](crate::functions::encode_functions).
+    ListFunctions,
+}
+
+/// Tells scripts and the functions of a library apart, to predict what a call will do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Routine(Hash, u64);
+
+/// A script or function to run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Call {
     /// The Lua source.
@@ -96,8 +115,8 @@ pub struct Call {
     pub source: Bytes,
     /// The hash of the source.
     pub hash: Hash,
-    /// Whether to compile and [load](Scope::load) the script without running it.
-    pub only_loads: bool,
+    /// What to do with the source.
+    pub action: Action,
     /// The stored keys that the script declares.
     pub keys: Vec<Bytes>,
     /// The script's `ARGV` table.
@@ -109,6 +128,18 @@ pub struct Call {
 }
 
 impl Call {
+    /// Whether the call only examines or stores its source.
+    pub const fn only_loads(&self) -> bool {
+        matches!(self.action, Action::Load | Action::ListFunctions)
+    }
+
+    /// The code that the call runs.
+    pub fn routine(&self) -> Routine {
+        let name =
+            if let Action::CallFunction(name) = &self.action { FxBuildHasher.hash_one(name) } else { 0 };
+        Routine(self.hash, name)
+    }
+
     /// The script's `KEYS` table.
     pub fn key_names(&self) -> impl Iterator<Item = &[u8]> + Clone {
         self.keys.iter().map(|key| Database::split(key).1)
@@ -117,7 +148,7 @@ impl Call {
     /// Whether the caller may use this stored key.
     pub fn may_use(&self, key: &Bytes) -> bool {
         let (database, name) = Database::split(key);
-        if self.only_loads { self.keys.contains(key) } else { self.scope.check_key(database, name).is_ok() }
+        if self.only_loads() { self.keys.contains(key) } else { self.scope.check_key(database, name).is_ok() }
     }
 
     /// Whether the caller's rights allow these effects on a write buffer. The interpreter checks this too, but is not
@@ -531,7 +562,7 @@ mod tests {
         Call {
             source: Bytes::new(),
             hash: Hash::of(b""),
-            only_loads: false,
+            action: Action::Run,
             keys,
             arguments,
             protocol: Protocol::V2,

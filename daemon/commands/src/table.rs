@@ -33,10 +33,10 @@ pub struct Command {
 pub enum Kind {
     /// A command of a family, which uses keys or publishes.
     Data(&'static Definition),
-    /// `EVAL` or one of its variants.
+    /// `EVAL`, `FCALL` or one of their variants.
     Eval {
-        /// Whether the script is named by its SHA-1 hash.
-        by_hash: bool,
+        /// What the first argument is.
+        code: Code,
         /// Whether the script must not write.
         is_read_only: bool,
     },
@@ -60,6 +60,17 @@ pub enum Kind {
     Reset,
 }
 
+/// How a command of [`Kind::Eval`] names its code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Code {
+    /// By a script's source.
+    Source,
+    /// By a script's SHA-1 hash.
+    Hash,
+    /// By a function's name.
+    Function,
+}
+
 /// The commands of [`Kind::Local`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Local {
@@ -77,7 +88,7 @@ pub enum Local {
     Config,
     /// Returns its argument.
     Echo,
-    /// Asks about Redis functions.
+    /// Manages the libraries of functions. Its changes are not allowed within a transaction.
     Function,
     /// Reports statistics.
     Info,
@@ -186,11 +197,13 @@ static BASIC_COMMANDS: &[Command] = &[
     alone("dbsize", 1, Alone::DbSize),
     command("discard", 1, Kind::Discard),
     local("echo", 2, Local::Echo),
-    command("eval", -3, Kind::Eval { by_hash: false, is_read_only: false }),
-    command("eval_ro", -3, Kind::Eval { by_hash: false, is_read_only: true }),
-    command("evalsha", -3, Kind::Eval { by_hash: true, is_read_only: false }),
-    command("evalsha_ro", -3, Kind::Eval { by_hash: true, is_read_only: true }),
+    command("eval", -3, Kind::Eval { code: Code::Source, is_read_only: false }),
+    command("eval_ro", -3, Kind::Eval { code: Code::Source, is_read_only: true }),
+    command("evalsha", -3, Kind::Eval { code: Code::Hash, is_read_only: false }),
+    command("evalsha_ro", -3, Kind::Eval { code: Code::Hash, is_read_only: true }),
     command("exec", 1, Kind::Exec),
+    command("fcall", -3, Kind::Eval { code: Code::Function, is_read_only: false }),
+    command("fcall_ro", -3, Kind::Eval { code: Code::Function, is_read_only: true }),
     alone("flushall", -1, Alone::Flush),
     alone("flushdb", -1, Alone::Flush),
     local("function", -2, Local::Function),
@@ -229,11 +242,8 @@ static BASIC_COMMANDS: &[Command] = &[
     command("watch", -2, Kind::Watch),
 ];
 
-const MODULES: &str = "modules";
-
-/// Features of Redis that are missing, and their commands. A name that ends with a dot is a prefix.
-const UNSUPPORTED: &[(&str, &str)] =
-    &[(MODULES, "bf. cf. cms. ft. graph. json. tdigest. topk. ts."), ("functions", "fcall fcall_ro")];
+/// The prefixes of the commands of Redis's modules.
+const MODULES: &str = "bf. cf. cms. ft. graph. json. tdigest. topk. ts.";
 
 /// Redis's administrative commands, by what replaces them.
 const REPLACED: [(&str, &str); 6] = [
@@ -271,23 +281,19 @@ pub(crate) fn unsupported(words: &[Bytes]) -> Option<Reply> {
     let lower = lowercase(&words[0]);
     let stem = lower.split_inclusive(|byte| *byte == b'.').next()?;
     let lists = |names: &str| names.split(' ').any(|name| name.as_bytes() == stem);
-    let replaced = REPLACED.iter().find(|(_, names)| lists(names));
-    // A command on keys that names none can only be testing whether it exists.
-    let is_question = if replaced.is_some() { lists(REPLACED_QUESTIONS) } else { words.len() == 1 };
-    let limit = if is_question { Limit::Subcommand } else { Limit::Unsupported };
-    if let Some((remedy, _)) = replaced {
+    if let Some((remedy, _)) = REPLACED.iter().find(|(_, names)| lists(names)) {
+        let limit = if lists(REPLACED_QUESTIONS) { Limit::Subcommand } else { Limit::Unsupported };
         return Some(limit.error(format!("ERR unknown command '{name}': {remedy}")));
     }
-    let (feature, _) = UNSUPPORTED.iter().find(|(_, names)| lists(names))?;
-    let text = format!(
-        "ERR unknown command '{name}': stormy-haystack does not support {feature}; COMMAND LIST shows what it does"
-    );
-    // Redis 7.2 lacks these too, so a script may test for them with `pcall`.
-    let is_optional = *feature == MODULES;
-    Some(if is_optional { Reply::error(text) } else { limit.error(text) })
+    // Redis may lack these too, so a script may test for them with `pcall`.
+    lists(MODULES).then(|| {
+        Reply::error(format!(
+            "ERR unknown command '{name}': stormy-haystack does not support modules; COMMAND LIST shows what it does"
+        ))
+    })
 }
 
-/// The keys and the other arguments of `EVAL`.
+/// The keys and the other arguments of `EVAL` or `FCALL`.
 pub fn split_arguments(words: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Reply> {
     let count = usize::try_from(integer(&words[2])?)
         .map_err(|_| Reply::error("ERR Number of keys can't be negative"))?;
@@ -464,14 +470,6 @@ mod tests {
     fn command_lookup_is_case_insensitive() {
         for name in command_names() {
             assert_eq!(Command::named(name.to_uppercase().as_bytes()).unwrap().name, name);
-        }
-    }
-
-    #[test]
-    fn the_reference_names_every_unsupported_feature() {
-        let page = include_str!("../../../docs/reference/redis.md").to_lowercase();
-        for (feature, _) in UNSUPPORTED {
-            assert!(page.contains(&feature.to_lowercase()), "{feature}");
         }
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod config;
 mod connection;
 mod dispatch;
 pub(crate) mod failover;
+mod functions;
 pub(crate) mod gateway;
 pub(crate) mod idle;
 pub(crate) mod login;

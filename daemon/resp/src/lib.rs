@@ -40,7 +40,7 @@ pub use haystack_commands::protocol::{
     Limit, LimitError, Parsed, Parser, Protocol, ProtocolError, Reply, StreamEntry,
 };
 pub use haystack_commands::table::command_names;
-pub use haystack_commands::{limits, script};
+pub use haystack_commands::{functions, limits, script};
 
 pub use connections::clients::{Acknowledgement, Confirmation, Interrupt, User, Users};
 pub use connections::cluster::Peer;

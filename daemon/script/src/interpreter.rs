@@ -8,20 +8,24 @@
 //! again.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::rc::Rc;
 
+use bytes::Bytes;
+use haystack_commands::functions::{Flags, encode_functions};
 use haystack_commands::limits::Limits;
-use haystack_commands::protocol::{Limit, LimitError, Protocol, Reply};
-use haystack_commands::script::{Call, Hash, Outcome, Scope, Supplier};
+use haystack_commands::protocol::{Limit, LimitError, Protocol, Reply, echoed};
+use haystack_commands::script::{Action, Call, Hash, Outcome, Scope, Supplier};
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, LuaString, RegistryKey, Result, StdLib, Value, Variadic};
 
+use crate::functions::{self, Libraries};
 use crate::values::{self, Budget};
 use crate::{bit, json, library, memory, msgpack, structs};
 
 /// Memory that earlier scripts may leave behind, as compiled code and as garbage.
 const RETAINED_BYTES_MAX: usize = 4 << 20;
-/// The most compiled scripts to keep.
+/// The most compiled scripts and libraries to keep.
 const COMPILED_MAX: usize = 4096;
 /// What scripts have in Redis but not here. A script may test for these, but is aborted if it fails for lack of one.
 const MISSING_GLOBALS: &[&str] = &["coroutine", "gcinfo", "load", "loadstring"];
@@ -42,7 +46,10 @@ pub struct Interpreter {
     lua: Lua,
     supplier: Rc<Supplier>,
     /// The function that runs a compiled script, as returned by `prelude.lua`.
-    runner: Function,
+    script_runner: Function,
+    /// The same for a function of a library.
+    function_runner: Function,
+    libraries: Libraries,
     /// Compiled scripts by hash, each with whether it declares itself read-only. They are in Lua's registry, since
     /// each `Function` would occupy a slot of the stack that also holds the arguments of `redis.call`.
     compiled: BTreeMap<Hash, (RegistryKey, bool)>,
@@ -94,11 +101,10 @@ fn strip_shebang(source: &[u8]) -> std::result::Result<(&[u8], bool), String> {
     for word in words {
         let unknown = || format!("ERR Unknown lua shebang option: {word:.128}");
         for flag in word.strip_prefix("flags=").ok_or_else(unknown)?.split_terminator(',') {
-            match flag {
-                "no-writes" => is_read_only = true,
-                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
-                _ => return Err(format!("ERR Unexpected flag in script shebang: {flag:.128}")),
-            }
+            // Only the flags of functions may be in any case.
+            let flags = Flags::parse([flag]).filter(|_| !flag.contains(char::is_uppercase));
+            let unexpected = || format!("ERR Unexpected flag in script shebang: {flag:.128}");
+            is_read_only |= flags.ok_or_else(unexpected)?.is_read_only();
         }
     }
     Ok((code, is_read_only))
@@ -126,7 +132,7 @@ fn fatal(problem: &Value, limits: &Limits) -> Option<LimitError> {
     match problem {
         // Native functions return the errors that scripts may catch, and raise only the others.
         Value::Error(error) => Some(explain(error, limits)),
-        Value::String(text) if *text == "not enough memory" => Some(out_of_memory(limits)),
+        Value::String(text) if *text == memory::OUT_OF_MEMORY => Some(out_of_memory(limits)),
         _ => None,
     }
 }
@@ -187,8 +193,13 @@ impl Interpreter {
             Ok(abort.is_some())
         };
         native.set("aborts", lua.create_function(aborts)?)?;
-        let runner = lua.load(include_str!("prelude.lua")).set_name("=prelude").call(native)?;
-        Ok(Self { lua, supplier, runner, compiled: BTreeMap::new() })
+        native.set("are_flags", lua.create_function(functions::are_flags)?)?;
+        let libraries = lua.load(include_str!("functions/libraries.lua")).set_name("=prelude");
+        native.set("libraries", libraries.into_function()?)?;
+        let (script_runner, function_runner, open_library) =
+            lua.load(include_str!("prelude.lua")).set_name("=prelude").call(native)?;
+        let libraries = Libraries::new(&lua, open_library)?;
+        Ok(Self { lua, supplier, script_runner, function_runner, libraries, compiled: BTreeMap::new() })
     }
 
     /// Runs a script.
@@ -203,7 +214,8 @@ impl Interpreter {
 
     /// Whether earlier scripts have left so much behind that the next script would not have its full memory.
     pub(crate) fn needs_tidying(&self) -> bool {
-        self.lua.used_memory() > RETAINED_BYTES_MAX || self.compiled.len() >= COMPILED_MAX
+        self.lua.used_memory() > RETAINED_BYTES_MAX
+            || self.compiled.len() + self.libraries.len() >= COMPILED_MAX
     }
 
     /// Recreates the Lua state if it retains too much memory. Call it between scripts, outside their time limits.
@@ -220,23 +232,23 @@ impl Interpreter {
     fn try_run(&mut self, call: Call) -> Result<Outcome> {
         self.lua.set_memory_limit(call.memory_limit() + RETAINED_BYTES_MAX)?;
         let keys = values::strings(&self.lua, call.key_names())?;
-        let Call { source, hash, only_loads, arguments, protocol, mut scope, .. } = call;
-        let (function, declares_no_writes) = match self.compile(hash, &source)? {
-            Ok(_) if only_loads => {
-                let reply = scope.load(hash, source);
-                return Ok(scope.finish(&reply, protocol));
-            }
-            Ok(compiled) => compiled,
-            Err(error) => return Ok(scope.finish(&Reply::error(error), protocol)),
+        let Call { source, hash, action, arguments, protocol, mut scope, .. } = call;
+        let code = match self.prepare(&action, hash, source, &mut scope)? {
+            ControlFlow::Continue(code) => code,
+            ControlFlow::Break(reply) => return Ok(scope.finish(&reply, protocol)),
         };
-        scope.is_read_only |= declares_no_writes;
         let strings = values::strings(&self.lua, arguments.iter())?;
         // Lua has its own copy.
         drop(arguments);
-        let arguments = (function, keys, strings, scope.seed as u32 % (1 << 31));
+        let seed = scope.seed as u32 % (1 << 31);
         json::Settings::reset(&self.lua);
         self.lua.set_app_data(Running { scope, protocol: Protocol::V2, abort: None });
-        let result = self.runner.call::<(bool, Value)>(arguments);
+        let result: Result<(bool, Value)> = match &action {
+            Action::CallFunction(name) => {
+                self.function_runner.call((code, LuaString::wrap(name), keys, strings, seed))
+            }
+            _ => self.script_runner.call((code, keys, strings, seed)),
+        };
         let running =
             self.lua.remove_app_data::<Running>().ok_or_else(|| Error::runtime("its state is lost"))?;
         if let Some(error) = running.abort {
@@ -258,7 +270,12 @@ impl Interpreter {
                     let text = format!("{text:.512}. The whole transaction or script had no effect");
                     return Err(Error::external(Limit::Unsupported.error::<LimitError>(text)));
                 }
-                Reply::error(format!("{text:.4096} script: {hash}, on @user_script:{line}."))
+                Reply::error(match &action {
+                    Action::CallFunction(name) => {
+                        format!("{text:.4096} script: {}, on @user_function:{line}.", echoed(name))
+                    }
+                    _ => format!("{text:.4096} script: {hash}, on @user_script:{line}."),
+                })
             }
             // Lua does not call the error handler when it runs out of memory.
             (false, problem) => {
@@ -269,6 +286,35 @@ impl Interpreter {
             }
         };
         Ok(running.scope.finish(&reply, protocol))
+    }
+
+    /// Returns the compiled script or the library to run, or else the reply.
+    fn prepare(
+        &mut self,
+        action: &Action,
+        hash: Hash,
+        source: Bytes,
+        scope: &mut Scope,
+    ) -> Result<ControlFlow<Reply, Value>> {
+        Ok(match action {
+            Action::Run | Action::Load => match self.compile(hash, &source)? {
+                Ok(_) if *action == Action::Load => ControlFlow::Break(scope.load(hash, source)),
+                Ok((script, declares_no_writes)) => {
+                    scope.is_read_only |= declares_no_writes;
+                    ControlFlow::Continue(Value::Function(script))
+                }
+                Err(error) => ControlFlow::Break(Reply::error(error)),
+            },
+            Action::CallFunction(_) | Action::ListFunctions => {
+                match self.libraries.get(&self.lua, hash, &source)? {
+                    Ok(library) if *action == Action::ListFunctions => ControlFlow::Break(Reply::Encoded(
+                        encode_functions(&functions::registered(&library)?).into(),
+                    )),
+                    Ok(library) => ControlFlow::Continue(Value::Table(library)),
+                    Err(error) => ControlFlow::Break(error),
+                }
+            }
+        })
     }
 
     /// Compiles a script. The inner error means that the script is invalid.

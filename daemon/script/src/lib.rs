@@ -1,4 +1,4 @@
-//! Runs the Lua scripts of the Redis port (docs/internals/redis.md#scripts).
+//! Runs the Lua scripts and functions of the Redis port (docs/internals/redis.md#scripts).
 //!
 //! # Contract
 //!
@@ -17,6 +17,7 @@
 
 mod bit;
 mod frames;
+mod functions;
 mod interpreter;
 mod json;
 mod library;

@@ -2,6 +2,8 @@
 
 use mlua::{Error, Lua, Result};
 
+/// The error that Lua raises for lack of memory.
+pub(crate) const OUT_OF_MEMORY: &str = "not enough memory";
 /// Values made from this much input exceed a script's memory limit by at most a few hundred kilobytes.
 const INPUT_BYTES_MAX: usize = 4 << 10;
 

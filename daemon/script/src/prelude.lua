@@ -182,14 +182,15 @@ end
 
 local environment_meta = { __index = globals, __newindex = refuse_write, __metatable = false }
 
--- A script can add to its table of globals only through _G. The table is reused until a script has looked up _G.
-local environment, is_reusable = nil, false
+-- The scripts have one instance, and so has each library. Code can add to its instance's table of globals only through _G.
+-- An instance is therefore reused until its code has looked up _G.
+local script_instance, running = { has_own_globals = true }, nil
 
 setmetatable(globals, {
   __index = function(_, name)
     if name == "_G" then
-      is_reusable = false
-      return rawset(environment, "_G", environment)
+      running.has_own_globals = true
+      return rawset(running.environment, "_G", running.environment)
     end
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
   end,
@@ -207,7 +208,7 @@ local function describe(problem)
   end
   for level = 2, 32 do
     local _, position = pcall(error, "", level)
-    local line = position:match("^user_script:(%d+):")
+    local line = position:match("^user_%l+:(%d+):")
     if line then
       return { text, line }
     end
@@ -216,13 +217,36 @@ local function describe(problem)
 end
 
 -- Runs a compiled script. Returns true and its result, or false and its error.
-return function(script, keys, arguments, seed)
-  if not is_reusable then
-    environment = setmetatable({}, environment_meta)
+local function run_script(script, keys, arguments, seed)
+  if script_instance.has_own_globals then
+    script_instance = { environment = setmetatable({}, environment_meta) }
   end
+  local environment = script_instance.environment
   -- The previous script may have set these to nil, after which an assignment would be refused.
   rawset(environment, "KEYS", keys or {})
   rawset(environment, "ARGV", arguments or {})
-  is_reusable, is_interrupted, pending_seed = true, false, seed
+  running, is_interrupted, pending_seed = script_instance, false, seed
   return xpcall(setfenv(script, environment), describe)
 end
+
+local open_library, prepare = native.libraries({
+  are_flags = native.are_flags, frozen = frozen, globals = globals, redis = redis, refuse_write = refuse_write,
+})
+
+-- The arguments of call_function, since xpcall passes none.
+local called_library, called_name, called_keys, called_arguments
+
+local function call_function()
+  local callback
+  running, callback = prepare(called_library, called_name)
+  return callback(called_keys, called_arguments)
+end
+
+-- Runs a function of an opened library, with the same results as a script.
+local function run_function(library, name, keys, arguments, seed)
+  called_library, called_name, called_keys, called_arguments = library, name, keys or {}, arguments or {}
+  is_interrupted, pending_seed = false, seed
+  return xpcall(call_function, describe)
+end
+
+return run_script, run_function, open_library

@@ -108,7 +108,7 @@ impl Budget {
         Err(mlua::Error::external(Limit::DataSize.abort(reason)))
     }
 
-    fn copy(&mut self, bytes: &[u8]) -> Result<Bytes> {
+    pub(crate) fn copy(&mut self, bytes: &[u8]) -> Result<Bytes> {
         self.take(bytes.len()).map(|()| Bytes::copy_from_slice(bytes))
     }
 

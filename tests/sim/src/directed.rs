@@ -20,8 +20,9 @@ use crate::lab::operations::{self, backups, large_commits, outages};
 use crate::lab::redis::eviction::popularity;
 use crate::lab::redis::flushes as redis_flushes;
 use crate::lab::redis::{
-    batching, blocking, eviction, executors, grouped_transactions, multiplexing, pins, pipelining, progress,
-    pubsub, resends, scripts, separate_keys, threads, tracking, unpublished, watches, withdrawal, zones,
+    batching, blocking, eviction, executors, functions, grouped_transactions, multiplexing, pins, pipelining,
+    progress, pubsub, resends, scripts, separate_keys, threads, tracking, unpublished, watches, withdrawal,
+    zones,
 };
 use crate::lab::sites::promotion;
 use crate::lab::{
@@ -212,6 +213,7 @@ table! {
         PatchKeepsVersion => in_both_modes(progress::collections_in_a_healthy_cluster),
         DeliveryNotPending => with_seed_0(progress::collections_in_a_healthy_cluster),
         AcknowledgedEntryKept => with_seed_0(progress::collections_in_a_healthy_cluster),
+        FunctionLeaseIgnored => over_seeds(functions::a_library_replaced_behind_a_cut),
         SupplyOmitsWrites => over_seeds(scripts::reads_on_demand),
         SupplyMixesVersions => over_seeds(scripts::reads_on_demand),
         SupplyUnvalidated => over_seeds(scripts::reads_on_demand),

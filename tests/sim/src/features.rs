@@ -207,6 +207,9 @@ features! {
     /// `HAYSTACK.CHANGES`, with cursors that move between the gateways.
     Changes = "changes", 40 %, needs [Redis],
         sets "", shown by "redis/mirrors_synced redis/changes_read";
+    /// Clients replace and delete function libraries, while others call them.
+    Functions = "functions", 40 %, needs [Redis],
+        sets "", shown by "redis/functions_called";
     /// Scripts and transactions list keys that other clients add.
     Listings = "listings", 50 %, needs [Redis],
         sets "", shown by "redis/listings_isolated";

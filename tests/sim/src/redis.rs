@@ -26,6 +26,7 @@ mod driver;
 pub(crate) mod events;
 mod fields;
 pub(crate) mod flushes;
+mod functions;
 mod groups;
 mod histories;
 mod interpreters;

@@ -25,6 +25,7 @@ mod fate;
 #[path = "../../../daemon/status/src/fixtures.rs"]
 #[expect(dead_code, reason = "other crates use the rest")]
 mod fixtures;
+mod functions;
 pub mod fuzz;
 pub mod lines;
 pub mod load;
@@ -37,6 +38,7 @@ mod writer;
 
 pub use collections::reader;
 pub use fate::{Fate, Settled};
+pub use functions::delete_libraries;
 use haystack_console::{clock, context, cue, failure, meter, output, signals};
 use haystack_status::units;
 pub use writer::unacked::{JOBS_RETURN, delete_unacked, holds_unacked};

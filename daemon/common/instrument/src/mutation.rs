@@ -389,6 +389,8 @@ mutations! {
         UncertainBatchRepeated,
         /// When an optimistic transaction commits only the first commands of a pipeline, the others are dropped.
         PipelineTailDropped,
+        /// A change of a function library is answered while gateways may still trust their copies of the old one.
+        FunctionLeaseIgnored,
         /// A commit may end in the middle of a transaction that shares its unit with other commands.
         MergedTransactionCut,
         /// Pipelined reads of several partitions are answered without a check that their values existed together.

@@ -12,10 +12,10 @@ mod settings;
 
 pub(super) use self::acl::acl;
 pub(super) use self::announcements::Announcement;
-pub(super) use self::catalog::{command, function, module};
+pub(super) use self::catalog::{command, module};
 pub(super) use self::cluster_wide::{ThisDaemon, sees_clients, survey_for};
 pub(super) use self::command_log::as_slow_log;
-pub(super) use self::info::{info, last_save, needs_census, role, upstream};
+pub(super) use self::info::{counts_functions, info, last_save, needs_census, role, upstream};
 pub(super) use self::latency::latency;
 pub(super) use self::policy::set_policy;
 pub(super) use self::settings::{config, sets_only};

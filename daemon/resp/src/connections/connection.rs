@@ -10,7 +10,7 @@ use haystack_commands::protocol::{Limit, LimitError, Parser, Reply};
 use haystack_commands::pubsub::TopicKind;
 use haystack_wire::Instant;
 
-pub(super) use self::awaited::{Awaited, Unconfirmed, Walking};
+pub(super) use self::awaited::{Awaited, Lookup, Unconfirmed, Walking};
 use super::blocking::Deliveries;
 use super::clients::{Acknowledgement, Client};
 use super::cluster::Knowledge;

@@ -6,6 +6,7 @@ mod changes;
 mod early;
 mod effects;
 mod failures;
+mod functions;
 mod large;
 mod local;
 mod messages;
@@ -21,7 +22,8 @@ use std::mem::take;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use haystack_commands::context::{check_flush_mode, integer};
+use haystack_commands::context::{Context, check_flush_mode, integer};
+use haystack_commands::functions::Request as FunctionRequest;
 use haystack_commands::native::{Native, Output};
 use haystack_commands::op::Op;
 use haystack_commands::protocol::{OK, Reply};
@@ -30,6 +32,7 @@ use haystack_commands::table::{Alone, Command, Kind, Local};
 use self::runs::as_blocking;
 use super::admin::{as_slow_log, needs_census, set_policy, sets_only, survey_for};
 use super::connection::{Awaited, Connection};
+use super::functions::{check_level, is_call};
 use super::pipeline::Request;
 use super::scripts::{Loads, is_flush};
 use super::session::{defer, deferrable, parse_step};
@@ -87,6 +90,10 @@ impl Connection {
                     Some(task) => self.run_task(shared, task, None),
                     None => return Ok(Some(OK)),
                 }
+            }
+            Kind::Local(Local::Function) if FunctionRequest::is_change(words) => {
+                let work = self.change_functions(shared, words)?;
+                self.begin(shared, work, position);
             }
             Kind::Local(Local::CommandLog) => {
                 let mut words = as_slow_log(words)?;
@@ -231,11 +238,26 @@ impl Connection {
         })
     }
 
+    /// Parses a call of a script or a function.
+    fn eval(
+        &self,
+        shared: &mut Shared,
+        context: Context,
+        command: &Command,
+        words: &[Bytes],
+        loads: &mut Loads,
+    ) -> Result<Step, Reply> {
+        if is_call(command) && self.session.functions.is_none() {
+            check_level(&shared.backend)?;
+        }
+        shared.scripts.eval(&self.session, context, command, words, loads)
+    }
+
     /// Parses a command on keys, or a script call.
     fn step(&self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Step, Reply> {
         let context = shared.context(&self.session);
         let Kind::Data(definition) = command.kind else {
-            return shared.scripts.eval(&self.session, context, command, words, &mut Loads::default());
+            return self.eval(shared, context, command, words, &mut Loads::default());
         };
         parse_step(self.session.user()?, definition, words, context)
     }

@@ -1,17 +1,18 @@
-//! Turns `EVAL` and `SCRIPT` into steps, and caches the sources of scripts.
+//! Turns `EVAL`, `FCALL` and `SCRIPT` into steps, and caches the sources of scripts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use haystack_commands::context::Context;
+use haystack_commands::context::{Context, integer};
 use haystack_commands::locked::Locked;
 use haystack_commands::native::{Native, Output};
 use haystack_commands::op::Op;
 use haystack_commands::protocol::{Limit, Reply, echoed, lowercase, unknown_subcommand, wrong_arity};
-use haystack_commands::script::{Call, Hash, Scope};
-use haystack_commands::table::{Alone, Command, Kind, split_arguments};
+use haystack_commands::script::{Action, Call, Hash, Scope};
+use haystack_commands::table::{Alone, Code, Command, Kind, split_arguments};
 use haystack_wire::Instant;
 
+use super::functions::is_call;
 use super::session::Session;
 use crate::cache::Cache;
 use crate::execution::unit::Step;
@@ -32,7 +33,7 @@ pub(super) struct Scripts {
 /// The script hashes among a command's arguments.
 fn hashes<'a>(command: &Command, words: &'a [Bytes]) -> &'a [Bytes] {
     match command.kind {
-        Kind::Eval { by_hash: true, .. } => &words[1..2],
+        Kind::Eval { code: Code::Hash, .. } => &words[1..2],
         Kind::Alone(Alone::Script) if matches!(&*lowercase(&words[1]), b"exists" | b"show") => &words[2..],
         _ => &[],
     }
@@ -43,7 +44,12 @@ pub(super) fn is_flush(words: &[Bytes]) -> bool {
     words[1].eq_ignore_ascii_case(b"flush")
 }
 
-fn new_call(session: &Session, context: Context, hash: Hash, source: Bytes) -> Result<Box<Call>, Reply> {
+pub(super) fn new_call(
+    session: &Session,
+    context: Context,
+    hash: Hash,
+    source: Bytes,
+) -> Result<Box<Call>, Reply> {
     let user = session.user()?;
     if source.len() > context.value_limit {
         return Err(
@@ -54,7 +60,27 @@ fn new_call(session: &Session, context: Context, hash: Hash, source: Bytes) -> R
     let keys = Vec::new();
     let arguments = Vec::new();
     let protocol = session.protocol;
-    Ok(Box::new(Call { source, hash, only_loads: false, keys, arguments, protocol, scope }))
+    Ok(Box::new(Call { source, hash, action: Action::Run, keys, arguments, protocol, scope }))
+}
+
+/// The call of the function that `FCALL` or `FCALL_RO` names in the session's view, without its keys and arguments.
+fn function_call(
+    session: &Session,
+    context: Context,
+    words: &[Bytes],
+    is_read_only: bool,
+) -> Result<Box<Call>, Reply> {
+    let found = session.functions.as_ref().and_then(|view| view.find(&words[1]));
+    let (library, function) = found.ok_or(Reply::error("ERR Function not found"))?;
+    integer(&words[2]).map_err(|_| Reply::error("ERR Bad number of keys provided"))?;
+    if is_read_only && !function.flags.is_read_only() {
+        split_arguments(words)?;
+        return Err(Reply::error("ERR Can not execute a script with write flag using *_ro command."));
+    }
+    let mut call = new_call(session, context, library.hash(), library.source().clone())?;
+    call.action = Action::CallFunction(function.name.clone());
+    call.scope.is_read_only = function.flags.is_read_only();
+    Ok(call)
 }
 
 impl Scripts {
@@ -83,7 +109,7 @@ impl Scripts {
         match (&*lowercase(&words[1]), &words[2..]) {
             (b"load", [source]) => {
                 let mut call = new_call(session, context, Hash::of(source), source.clone())?;
-                call.only_loads = true;
+                call.action = Action::Load;
                 // A user without write access loads the script only into this daemon's cache.
                 call.keys.extend(call.scope.may_write.then(|| call.hash.key()));
                 loads.sources.entry(call.hash).or_insert((loads.step, source.clone()));
@@ -108,7 +134,7 @@ impl Scripts {
         }
     }
 
-    /// Parses `EVAL` or one of its variants.
+    /// Parses `EVAL`, `FCALL` or one of their variants.
     pub(super) fn eval(
         &mut self,
         session: &Session,
@@ -117,8 +143,14 @@ impl Scripts {
         words: &[Bytes],
         loads: &mut Loads,
     ) -> Result<Step, Reply> {
+        let is_read_only = matches!(command.kind, Kind::Eval { is_read_only: true, .. });
+        // Redis reports an unknown function before a wrong number of keys, but an unknown script after it.
+        let function =
+            is_call(command).then(|| function_call(session, context, words, is_read_only)).transpose()?;
         let (keys, arguments) = split_arguments(words)?;
-        let mut call = if matches!(command.kind, Kind::Eval { by_hash: true, .. }) {
+        let mut call = if let Some(call) = function {
+            call
+        } else if matches!(command.kind, Kind::Eval { code: Code::Hash, .. }) {
             let (hash, source) = loads.find(self, &words[1], 0).ok_or_else(no_script)?;
             new_call(session, context, hash, source)?
         } else {
@@ -128,10 +160,11 @@ impl Scripts {
         };
         call.keys = keys.iter().map(|name| session.database.key(name)).collect();
         call.arguments = arguments.to_vec();
-        call.scope.is_read_only = matches!(command.kind, Kind::Eval { is_read_only: true, .. });
+        call.scope.is_read_only |= is_read_only;
         let may_flush = session.user.as_ref().is_some_and(|user| user.rights.admin && user.rights.write);
         if may_flush && !call.scope.is_read_only && self.names_flush(&call) {
-            session.record_action("EVAL of a script that names FLUSHALL or FLUSHDB");
+            let caller = if is_call(command) { "FCALL of a library" } else { "EVAL of a script" };
+            session.record_action(&format!("{caller} that names FLUSHALL or FLUSHDB"));
         }
         Ok(Step::Script(call))
     }

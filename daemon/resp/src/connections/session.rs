@@ -20,6 +20,7 @@ use haystack_wire::message::actions::Action;
 pub(super) use self::parsing::{check_op, defer, deferrable, parse_step};
 use super::clients::{Client, Effects, Library, User};
 use super::config::Port;
+use super::functions::View;
 use super::monitor::Monitor;
 use crate::execution::backend::Failure;
 use crate::execution::unit::Watch;
@@ -51,6 +52,8 @@ pub(super) struct Session {
     pub(super) effects: Effects,
     /// Whether the current command has killed its own connection.
     pub(super) is_killed: bool,
+    /// The libraries for the command that is about to be parsed.
+    pub(super) functions: Option<View>,
     multi: Option<Multi>,
     watches: Watches,
     /// The audit trail of the daemon.
@@ -126,6 +129,7 @@ impl Session {
             muted_replies: 0,
             effects: Effects::default(),
             is_killed: false,
+            functions: None,
             multi: None,
             watches: Watches::default(),
         }

@@ -13,6 +13,7 @@ use super::clients::Clients;
 use super::cluster::{Cluster, Topology};
 use super::config::{Config, Port};
 use super::failover::{Failover, Sentinel};
+use super::functions::Functions;
 use super::login::Logins;
 use super::memory::Memory;
 use super::pool::Pool;
@@ -51,6 +52,7 @@ pub(super) struct Shared {
     pub(super) clients: Clients,
     pub(super) cluster: Cluster,
     pub(super) failover: Failover,
+    pub(super) functions: Functions,
     pub(super) logins: Logins,
     pub(super) memory: Memory,
     pub(super) pubsub: PubSub,

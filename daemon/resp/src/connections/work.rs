@@ -4,6 +4,7 @@ use haystack_commands::blocking::Blocking;
 use haystack_commands::event_classes::EventClasses;
 use haystack_commands::protocol::Reply;
 
+use super::functions::{Change, Load};
 use super::pipeline::Request;
 use super::scripts::Loads;
 use crate::execution::backend::UncertainWrite;
@@ -22,6 +23,10 @@ pub(super) enum Work {
     Resolve(UncertainWrite),
     /// The request needs the partition map.
     Map(Request),
+    /// The request needs the user's function libraries.
+    Libraries(Request),
+    /// Changes the function libraries of the owner with this name.
+    Change(Box<Change>, String),
 }
 
 /// The purpose of a unit, which determines how its replies are handled.
@@ -36,6 +41,8 @@ pub(super) enum Form {
     Lookup(Request),
     /// `SCRIPT LOAD` outside a transaction.
     Load(Loads),
+    /// Examines the source of a `FUNCTION LOAD` for the owner with this name.
+    Library(Box<Load>, String),
     /// Stores a new value of `notify-keyspace-events`.
     EventClasses(EventClasses),
 }
@@ -47,11 +54,18 @@ impl Work {
             // The commands of a large request are not parsed yet.
             Self::Unit(unit, _) => unit.bulk().is_some() || unit.writes(),
             Self::Walk(walk) => walk.writes(),
-            Self::Reply(_) | Self::Blocking(_) | Self::Resolve(_) | Self::Map(_) => false,
+            Self::Change(..) => true,
+            Self::Reply(_) | Self::Blocking(_) | Self::Resolve(_) | Self::Map(_) | Self::Libraries(_) => {
+                false
+            }
         }
     }
 
     pub(super) fn into_form(self) -> Form {
-        if let Self::Unit(_, form) = self { form } else { Form::Single }
+        match self {
+            Self::Unit(_, form) => form,
+            Self::Libraries(request) => Form::Lookup(request),
+            _ => Form::Single,
+        }
     }
 }

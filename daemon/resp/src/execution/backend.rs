@@ -109,6 +109,8 @@ pub(crate) enum Owner {
     Inquiry(GroupId),
     /// The question whether this partition answers at all.
     Probe(GroupId),
+    /// The read that renews the gateway's copies of function libraries.
+    Functions,
 }
 
 impl Owner {
@@ -123,7 +125,10 @@ impl Owner {
 
     /// Whether the request is made even while no command runs.
     const fn is_background(self) -> bool {
-        matches!(self, Self::PubSub(_) | Self::Tracker(_) | Self::SharedWatch(..) | Self::Probe(_))
+        matches!(
+            self,
+            Self::PubSub(_) | Self::Tracker(_) | Self::SharedWatch(..) | Self::Probe(_) | Self::Functions
+        )
     }
 }
 

@@ -249,7 +249,7 @@ impl Step {
     pub(crate) fn may_be_cached(&self) -> bool {
         match self {
             Self::Op(op) => op.is_read_only(),
-            Self::Script(call) => !call.only_loads,
+            Self::Script(call) => !call.only_loads(),
             Self::Reply(_) => false,
         }
     }
@@ -571,7 +571,7 @@ impl Unit {
         let mut would_store = false;
         for step in &mut self.steps {
             if let Step::Script(call) = step
-                && call.only_loads
+                && call.only_loads()
             {
                 would_store |= std::mem::take(&mut call.scope.may_write);
             }

@@ -6,6 +6,7 @@ pub(crate) mod eviction;
 pub(crate) mod executors;
 mod faults;
 pub(crate) mod flushes;
+pub(crate) mod functions;
 pub(crate) mod grouped_transactions;
 pub(crate) mod multiplexing;
 pub(crate) mod pins;

@@ -4,6 +4,7 @@ pub(super) mod caches;
 pub(super) mod changes;
 pub(super) mod dependencies;
 pub(super) mod flushes;
+pub(super) mod functions;
 pub(super) mod groups;
 pub(super) mod listings;
 pub(super) mod messages;

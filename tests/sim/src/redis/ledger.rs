@@ -9,7 +9,7 @@ use haystack_wire::message::data::Change;
 
 use super::call::WriteOutcome;
 use super::histories::{
-    caches, changes, dependencies, flushes, groups, listings, messages, models, queues, wakeups,
+    caches, changes, dependencies, flushes, functions, groups, listings, messages, models, queues, wakeups,
 };
 use crate::check::model::{Commit, Eviction};
 use crate::check::references::ReferenceLogs;
@@ -82,6 +82,7 @@ pub(crate) struct Ledger {
     pub(super) models: models::History,
     pub(super) dependencies: dependencies::History,
     pub(super) flushes: flushes::History,
+    pub(super) functions: Vec<functions::History>,
     /// The feature level that the gateways know.
     pub(crate) level: Level,
     pub(super) listings: listings::History,

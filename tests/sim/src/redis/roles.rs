@@ -4,8 +4,8 @@ use std::pin::Pin;
 
 use super::connection::Connection;
 use super::{
-    Gateways, caches, changes, dependencies, fields, flushes, groups, listings, lock_flushes, messages,
-    models, notifications, policies, queues, wakeups, workloads,
+    Gateways, caches, changes, dependencies, fields, flushes, functions, groups, listings, lock_flushes,
+    messages, models, notifications, policies, queues, wakeups, workloads,
 };
 use crate::check::Check;
 use crate::scenario::gateways::Workload;
@@ -51,6 +51,9 @@ pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<>
     workloads
         .chain(roles![notifications::listen].repeat(settings.notifies.into()))
         .chain(roles![changes::watch, changes::write, changes::watch].repeat(settings.mirrors.into()))
+        .chain(
+            roles![functions::change, functions::call, functions::call].repeat(settings.has_functions.into()),
+        )
         .chain(roles![policies::work].repeat(settings.sets_policies.into()))
         .chain(roles![flushes::work, flushes::work].repeat(settings.flushes.into()))
         .chain(roles![lock_flushes::work, lock_flushes::hold].repeat(settings.flushes.into()))

@@ -239,6 +239,7 @@ fn set_gateways(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenari
     settings.notifies = drawn(Feature::Notifications).is_some();
     settings.sets_policies = drawn(Feature::Policies).is_some();
     settings.flushes = drawn(Feature::Flushes).is_some();
+    settings.has_functions = drawn(Feature::Functions).is_some();
     settings.mirrors = drawn(Feature::Changes).is_some();
     settings.loses_changes = scenario.operations.is_some_and(|mix| mix.has_bulk || mix.is_short_of_memory);
     settings.is_unguarded = drawn(Feature::Unguarded).is_some();

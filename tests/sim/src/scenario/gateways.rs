@@ -87,6 +87,8 @@ pub(crate) struct Gateways {
     pub(crate) sets_policies: bool,
     /// Whether clients must log in, and some of them flush.
     pub(crate) flushes: bool,
+    /// Whether clients change and call functions.
+    pub(crate) has_functions: bool,
     /// Whether clients keep copies of some keys with `HAYSTACK.CHANGES`.
     pub(crate) mirrors: bool,
     /// Whether a partition may drop changes that these clients have yet to read.

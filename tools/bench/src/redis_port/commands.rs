@@ -1,4 +1,4 @@
-//! Compares the processor time of every command with Valkey's: alone, pipelined, in MULTI and in a script.
+//! Compares the processor time of every command with Valkey's: alone, pipelined, in MULTI, in a script and in a function.
 
 mod table;
 
@@ -21,6 +21,8 @@ const DATA_BYTES: u64 = 64 << 20;
 const DURATION_DIVISOR: u32 = 100;
 const PIPELINE_DEPTH: usize = 16;
 const SCRIPT: &str = "return redis.call(unpack(ARGV))";
+/// The functions beside the one that the rows call. A large library must not make its calls slower.
+const OTHER_FUNCTIONS: usize = 200;
 const WORST_ROWS: usize = 10;
 /// Only this many rows of each size, those with the highest ratios in the first run, are measured in the further runs.
 const REPEATED_ROWS: usize = 2 * WORST_ROWS;
@@ -32,29 +34,48 @@ enum Way {
     Pipelined,
     Multi,
     Script,
+    Function,
 }
 
-const WAYS: [(&str, Way); 4] = [
+const WAYS: [(&str, Way); 5] = [
     ("Alone", Way::Alone),
     ("Pipelined", Way::Pipelined),
     ("In MULTI", Way::Multi),
     ("In a script", Way::Script),
+    ("In a function", Way::Function),
 ];
+
+/// A library whose function `run` does what [`SCRIPT`] does, and whose function `one` returns 1.
+fn library() -> String {
+    let other = |number| {
+        format!("redis.register_function('f{number}', function(keys, args) return limit(args[1]) end)\n")
+    };
+    format!(
+        "#!lua name=bench\n\
+         local LIMITS = {{low = 1, high = 9}}\n\
+         local function limit(name) return LIMITS[name] end\n\
+         redis.register_function('run', function(keys, args) return redis.call(unpack(args)) end)\n\
+         redis.register_function{{function_name = 'one', callback = function() return 1 end, flags = {{'no-writes'}}}}\n\
+         {}",
+        String::from_iter((0..OTHER_FUNCTIONS).map(other))
+    )
+}
 
 impl Way {
     /// The template of each round trip.
     fn round_trips(self, row: &str, script_hash: &str) -> Vec<String> {
+        let call = if matches!(self, Self::Function) { ["FCALL", "run"] } else { ["EVALSHA", script_hash] };
         let in_script = |command: &str| {
             let keys = Vec::from_iter(
                 command.split(' ').filter(|word| table::KEYS.split(' ').any(|key| key == *word)),
             );
-            [&["EVALSHA", script_hash, &keys.len().to_string()], &keys[..], &[command]].concat().join(" ")
+            [&call[..], &[&keys.len().to_string()], &keys[..], &[command]].concat().join(" ")
         };
         match self {
             Self::Alone => row.split("; ").map(str::to_owned).collect(),
             Self::Pipelined => vec![[row; PIPELINE_DEPTH].join("; ")],
             Self::Multi => vec![format!("MULTI; {row}; EXEC")],
-            Self::Script => row.split("; ").map(in_script).collect(),
+            Self::Script | Self::Function => row.split("; ").map(in_script).collect(),
         }
     }
 
@@ -65,9 +86,17 @@ impl Way {
         match self {
             Self::Alone | Self::Pipelined => true,
             Self::Multi => !has_any(&["RANDOMKEY", "WATCH"]),
-            Self::Script => {
-                !has_any(&["EVAL", "INFO", "PUBSUB", "RANDOMKEY", "SCRIPT", "SELECT", "WAIT", "WATCH"])
-            }
+            Self::Script | Self::Function => !has_any(&[
+                "EVAL",
+                "FCALL",
+                "INFO",
+                "PUBSUB",
+                "RANDOMKEY",
+                "SCRIPT",
+                "SELECT",
+                "WAIT",
+                "WATCH",
+            ]),
         }
     }
 }
@@ -85,6 +114,7 @@ impl Subject {
         let system = options.start(product, options.setup(&options.common.dir, index, DATA_BYTES))?;
         client::send_templates(system.fastest()?, 1, 100, table::data(len))?;
         let script_hash = redis::cmd("SCRIPT").arg("LOAD").arg(SCRIPT).query(&mut system.connect(0)?)?;
+        redis::cmd("FUNCTION").arg("LOAD").arg(library()).exec(&mut system.connect(0)?)?;
         system.await_rest()?;
         let connections = Connections::open(system.addresses().into_iter().map(Ok))?;
         Ok(Self { system, connections, script_hash, duration: options.duration / DURATION_DIVISOR })
@@ -193,5 +223,6 @@ mod tests {
     fn a_script_declares_the_keys_of_its_command() {
         let expected = ["EVALSHA hash 2 s few SINTER s few", "EVALSHA hash 0 PING"];
         assert_eq!(Way::Script.round_trips("SINTER s few; PING", "hash"), expected);
+        assert_eq!(Way::Function.round_trips("GET v", "hash"), ["FCALL run 1 v GET v"]);
     }
 }

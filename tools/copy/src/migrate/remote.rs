@@ -23,8 +23,7 @@ pub(super) struct Remote {
     pub(super) name: String,
     /// The ID of the remote cluster, if this is a Redis port of stormy-haystack.
     pub(super) cluster_id: Option<String>,
-    /// The numbers of function libraries and of loaded scripts.
-    pub(super) libraries: u64,
+    /// The number of loaded scripts.
     pub(super) scripts: u64,
     pub(super) is_cluster: bool,
     /// The only server, or the primaries of a cluster.
@@ -105,9 +104,8 @@ impl Remote {
         } else {
             vec![node]
         };
-        let [libraries, scripts] =
-            ["number_of_libraries", "number_of_cached_scripts"].map(|name| server.fact(name).unwrap_or(0));
-        Ok(Self { name, cluster_id, libraries, scripts, is_cluster, nodes })
+        let scripts = server.fact("number_of_cached_scripts").unwrap_or(0);
+        Ok(Self { name, cluster_id, scripts, is_cluster, nodes })
     }
 
     /// The only server, or the primaries.

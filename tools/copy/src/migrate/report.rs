@@ -229,9 +229,11 @@ pub(super) struct Report {
     pub(super) pause: Option<Duration>,
     /// The times that the copy started over.
     pub(super) restarts: u32,
-    /// The source's function libraries and loaded scripts, which are not copied.
+    /// The source's function libraries and loaded scripts that were not copied.
     pub(super) libraries: u64,
     pub(super) scripts: u64,
+    /// Whether one of those libraries should have been.
+    pub(super) has_lost_library: bool,
     /// The possible writers that were connected to the source at the end of a plain import.
     pub(super) writers: Writers,
     /// Why the transfer ended early.
@@ -333,7 +335,7 @@ impl Report {
                 Exit::Unknown
             }
             Some(stop) => stop.exit,
-            None if self.problems.is_empty() => Exit::Done,
+            None if self.problems.is_empty() && !self.has_lost_library => Exit::Done,
             None => Exit::No,
         }
     }
@@ -358,7 +360,7 @@ impl Report {
         }
         if self.libraries > 0 {
             text += &format!(
-                "\nthe source's function libraries ({}) were NOT copied: the cluster runs only EVAL scripts",
+                "\nfunction libraries of the source ({}) were NOT copied: load them with FUNCTION LOAD",
                 self.libraries
             );
         }

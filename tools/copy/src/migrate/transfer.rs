@@ -6,6 +6,7 @@ mod export;
 mod filter;
 mod follow;
 mod import;
+mod libraries;
 mod locks;
 mod mirror;
 mod verify;
@@ -61,6 +62,8 @@ pub(super) struct Transfer<'a> {
     read_bytes: u64,
     /// The differences between both sides that the operator has been told of.
     warnings: BTreeSet<String>,
+    /// The function libraries that an import has copied so far.
+    libraries: BTreeSet<String>,
     pub(super) report: Report,
 }
 
@@ -89,6 +92,7 @@ impl<'a> Transfer<'a> {
             status: None,
             read_bytes: 0,
             warnings: BTreeSet::new(),
+            libraries: BTreeSet::new(),
             report: Report::new(direction, asked.mirror),
         })
     }

@@ -94,7 +94,8 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
             let User { name, rights, .. } = existing(&asked.name, old)?;
             let user = User { name, rights, ..User::default() };
             Ok((Some(user), format!("removed {}", asked.name)))
-        }),
+        })
+        .inspect(|_| haystack_copy::delete_libraries(&asked.name, context)),
         UserCommand::Reset(asked) => {
             let name = &asked.user.name;
             if !asked.yes {

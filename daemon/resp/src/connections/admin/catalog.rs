@@ -1,10 +1,10 @@
-//! The commands that list what a daemon has: `COMMAND`, `FUNCTION` and `MODULE`.
+//! The commands that list what a daemon has: `COMMAND` and `MODULE`.
 
 use bytes::Bytes;
 use haystack_commands::context::pattern_too_long;
 use haystack_commands::glob;
 use haystack_commands::limits::PATTERN_BYTES_MAX;
-use haystack_commands::protocol::{Limit, OK, Reply, SYNTAX, lowercase, unknown_subcommand};
+use haystack_commands::protocol::{Limit, Reply, SYNTAX, lowercase, unknown_subcommand};
 use haystack_commands::table::{COMMANDS, Command, command_names};
 
 fn filtered_names(filter: &[u8], argument: &[u8]) -> Result<Reply, Reply> {
@@ -48,15 +48,6 @@ pub(crate) fn command(words: &[Bytes]) -> Result<Reply, Reply> {
         }
         _ => return Err(unknown_subcommand(words, "COUNT, GETKEYS, INFO or LIST")),
     })
-}
-
-/// No function can be loaded, so there is none to list or to flush.
-pub(crate) fn function(words: &[Bytes]) -> Result<Reply, Reply> {
-    match &*lowercase(&words[1]) {
-        b"flush" => Ok(OK),
-        b"list" => Ok(Reply::Array(Vec::new())),
-        _ => Err(Limit::Subcommand.error("ERR stormy-haystack does not support functions; use EVAL")),
-    }
 }
 
 pub(crate) fn module(words: &[Bytes]) -> Result<Reply, Reply> {

@@ -122,6 +122,7 @@ fn memory(session: &Session, shared: &Shared) -> String {
     let accounted = shown(shared.pool.memory().accounted());
     let limit = shared.config.memory_limit;
     let ceiling = shared.pool.memory().effective_ceiling();
+    let (libraries, functions) = shared.functions.counts(session.user.as_deref(), session.functions.as_ref());
     let mut text = fields! {
         used_memory: used,
         used_memory_human: human(used),
@@ -134,8 +135,8 @@ fn memory(session: &Session, shared: &Shared) -> String {
         total_system_memory_human: human(ceiling),
         // Redis's `used_memory` includes buffers and logs. Ours does not, so it would overstate the ratio.
         mem_fragmentation_ratio: format!("{:.2}", resident as f64 / accounted as f64),
-        number_of_functions: 0,
-        number_of_libraries: 0,
+        number_of_functions: functions,
+        number_of_libraries: libraries,
         maxmemory: limit,
         maxmemory_human: human(limit),
         maxmemory_policy: policy_name(session, &shared.pool),
@@ -375,6 +376,11 @@ fn is_in(session: &Session, audience: Audience) -> bool {
 /// Whether the keys should be counted before `INFO` is answered with these sections.
 pub(crate) fn needs_census(session: &Session, wanted: &[Bytes]) -> bool {
     is_in(session, Audience::ReadersOfDatabases) && is_wanted("Keyspace", wanted)
+}
+
+/// Whether `INFO` with these arguments reports the numbers of functions and libraries.
+pub(crate) fn counts_functions(wanted: &[Bytes]) -> bool {
+    is_wanted("Memory", wanted)
 }
 
 pub(crate) fn info(session: &Session, shared: &Shared, wanted: &[Bytes]) -> Reply {

@@ -11,6 +11,7 @@ use crate::connections::admin::Announcement;
 use crate::connections::blocking::Blocked;
 use crate::connections::changes::Call;
 use crate::connections::clients::Effects;
+use crate::connections::functions::{Found, Purpose};
 use crate::connections::pipeline::Request;
 use crate::connections::work::{Form, Work};
 use crate::execution::backend::Failure;
@@ -26,6 +27,14 @@ pub(crate) struct Walking {
     /// Whether the walk leaves the partitions of other primaries to those, and whether it may cover some after all.
     pub(crate) is_partial: bool,
     pub(crate) may_overlap: bool,
+}
+
+/// A running read of function libraries, after which its request is dispatched again.
+#[derive(Debug)]
+pub(crate) struct Lookup {
+    pub(crate) task: Task<Result<Found, Failure>>,
+    pub(crate) purpose: Purpose,
+    pub(crate) request: Request,
 }
 
 /// A reply or a transaction that must not overtake its effects on other connections.
@@ -46,6 +55,7 @@ pub(crate) enum Awaited {
     /// The command is this task, which returns its reply.
     Task(Task<Result<Reply, Failure>>),
     Map(Request),
+    Libraries(Box<Lookup>),
     /// The request waits for pub/sub, and is then dispatched again.
     Gate(Request),
     /// `INFO`, with these sections, waits for the keys to be counted.

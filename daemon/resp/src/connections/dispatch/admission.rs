@@ -57,7 +57,7 @@ impl Connection {
         Ok(command)
     }
 
-    /// Begins a command, and returns whether it waits: for the map, a script's source or pub/sub.
+    /// Begins a command, and returns whether it waits: for the map, a script's source, functions or pub/sub.
     #[inline]
     pub(super) fn must_wait(
         &mut self,
@@ -85,6 +85,9 @@ impl Connection {
                 self.begin(shared, work, position);
                 return Ok(true);
             }
+        }
+        if self.awaits_functions(shared, command, words, (position, is_resumed)) {
+            return Ok(true);
         }
         let involves_pubsub = self.subscriber.is_subscribed()
             || command.publishes()

@@ -9,7 +9,7 @@ use haystack_commands::table::{Alone, Command, Kind, Local, PubSub};
 use haystack_wire::message::inspection::Control;
 
 use crate::connections::admin::{
-    ThisDaemon, acl, as_slow_log, command, config, function, info, last_save, latency, module, role, upstream,
+    ThisDaemon, acl, as_slow_log, command, config, info, last_save, latency, module, role, upstream,
 };
 use crate::connections::clients::Library;
 use crate::connections::config::Port;
@@ -66,7 +66,7 @@ impl Connection {
                 let daemon = ThisDaemon::new(shared.now, &mut shared.clients, &shared.pool);
                 daemon.slow_log(&mut self.session, words)
             }
-            Local::Function => function(words),
+            Local::Function => self.inspect_functions(words),
             Local::Module => module(words),
             Local::Monitor => self.start_monitor(shared),
             Local::Hint => Ok(OK),

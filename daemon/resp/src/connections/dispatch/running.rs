@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
 use haystack_commands::buffer::Listing;
+use haystack_commands::functions::{SHARED, registry_key};
 use haystack_commands::op::Op;
 use haystack_commands::protocol::{OK, Reply};
 use haystack_instrument::mutate;
@@ -12,6 +13,7 @@ use crate::connections::alarms::Alarm;
 use crate::connections::blocking::Next;
 use crate::connections::config::Port;
 use crate::connections::connection::{Awaited, Connection, Walking};
+use crate::connections::functions::Purpose;
 use crate::connections::pipeline::Budget;
 use crate::connections::shared::Shared;
 use crate::connections::work::{ADMITTED, Form, Work};
@@ -118,7 +120,12 @@ impl Connection {
         if !self.session.library.multiplexes && self.is_lone_command() {
             return None;
         }
-        if matches!(work, Work::Unit(unit, _) if unit.lost_key(&shared.backend).is_some()) {
+        let is_lost = match work {
+            Work::Unit(unit, _) => unit.lost_key(&shared.backend).is_some(),
+            Work::Libraries(_) | Work::Change(..) => shared.backend.is_lost(&registry_key(SHARED)),
+            _ => false,
+        };
+        if is_lost {
             return Some(Failure::lost());
         }
         let uncertain = self.uncertain_writes.obstacle(&shared.backend, work)?;
@@ -181,6 +188,11 @@ impl Connection {
             Work::Map(request) => {
                 shared.backend.submit(owner, map_request(), self.deadline);
                 Awaited::Map(request)
+            }
+            Work::Libraries(request) => return self.look_up_functions(shared, request, Purpose::Use),
+            Work::Change(change, owner) => {
+                let task = change.into_task(&shared.backend, owner, self.session.port);
+                return self.run_task(shared, task, None);
             }
         });
     }
@@ -295,6 +307,7 @@ impl Connection {
         match (self.awaited.take(), outcome) {
             (Some(Awaited::Walk(walking)), outcome) => self.walk(shared, walking, Some(outcome)),
             (Some(Awaited::Task(task)), outcome) => self.run_task(shared, task, Some(outcome)),
+            (Some(Awaited::Libraries(lookup)), outcome) => self.resume_lookup(shared, lookup, Some(outcome)),
             (Some(Awaited::Blocked(mut blocked)), outcome) => {
                 let next = blocked.handle_resolved(&mut self.uncertain_writes, outcome);
                 self.run_blocked(shared, blocked, next);
@@ -327,6 +340,7 @@ impl Connection {
     pub(crate) fn handle_census(&mut self, shared: &Shared) {
         if let Some(Awaited::Census(wanted)) = self.awaited.take() {
             self.reply(&info(&self.session, shared, &wanted));
+            self.session.functions = None;
         }
     }
 
@@ -393,6 +407,10 @@ impl Connection {
             }
             (Form::Load(loads), Ok(Done::Replies(replies))) => {
                 self.reply(&loads.finish(&shared.scripts, replies)[0])
+            }
+            (Form::Library(load, owner), Ok(Done::Replies(mut replies))) => {
+                let change = load.into_change(replies.swap_remove(0));
+                self.begin(shared, Work::Change(Box::new(change), owner), ADMITTED);
             }
             (Form::Lookup(request), Ok(Done::Replies(replies))) => {
                 shared.scripts.cache_found(shared.now, &replies, self.started);

@@ -17,6 +17,7 @@ use haystack_commands::protocol::{OK, Parsed, Reply, size_of_words};
 use haystack_commands::table::{Alone, Command, Kind, Local};
 
 use crate::connections::connection::Connection;
+use crate::connections::functions::is_call;
 use crate::connections::pipeline::{Request, Stepless};
 use crate::connections::scripts::Loads;
 use crate::connections::session::Exec;
@@ -77,6 +78,7 @@ impl Connection {
             }
         }
         self.session.database = answered_database;
+        self.session.functions = None;
     }
 
     /// Adds a request to the run, and takes its words. `None` if it is invalid or must wait.
@@ -98,6 +100,7 @@ impl Connection {
             Kind::Data(_) | Kind::Eval { .. } | Kind::Alone(Alone::Script) if !is_in_transaction => {
                 let step = match command.kind {
                     Kind::Alone(_) => self.reload(shared, words)?,
+                    _ if is_call(command) && !self.view_functions(shared, command, words) => return None,
                     _ => self.step(shared, command, words).ok()?,
                 };
                 if as_blocking(&step).is_some() || !self.cache.may_track_together(self.run.get(0)?, &step) {
@@ -116,6 +119,7 @@ impl Connection {
             }
             Kind::Exec => {
                 self.may_join_transaction(shared, command).then_some(())?;
+                self.view_functions(shared, command, words).then_some(())?;
                 self.running.push(command, take(words));
                 self.join_transaction(shared);
             }

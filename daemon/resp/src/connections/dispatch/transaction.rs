@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::functions;
 use haystack_commands::limits::RESULT_BYTES_MAX;
 use haystack_commands::op::Op;
 use haystack_commands::protocol::{Limit, Reply};
@@ -16,6 +17,10 @@ use crate::connections::session::{Multi, check_op, defer, deferrable};
 use crate::connections::shared::Shared;
 use crate::connections::work::{Form, Work};
 use crate::execution::unit::{self, Step};
+
+fn not_allowed() -> Reply {
+    Limit::Unsupported.error("ERR Command not allowed inside a transaction")
+}
 
 impl Connection {
     pub(super) fn queue(
@@ -42,9 +47,8 @@ impl Connection {
             Kind::Alone(Alone::Script) if !is_flush(words) => {}
             Kind::Alone(alone) if alone.is_listing() => drop(self.session.listing(command, words)?),
             Kind::Alone(Alone::Flush) => self.session.check_flush(command)?,
-            Kind::Alone(_) => {
-                return Err(Limit::Unsupported.error("ERR Command not allowed inside a transaction"));
-            }
+            Kind::Alone(_) => return Err(not_allowed()),
+            Kind::Local(Local::Function) if functions::Request::is_change(words) => return Err(not_allowed()),
             Kind::PubSub(_) => check_pubsub(&self.session, command, words)?,
             Kind::Data(definition) => {
                 if let Ok(op) = Op::parse(definition, words, shared.context(&self.session)) {
@@ -113,7 +117,7 @@ impl Connection {
                     self.session.listing(command, words).map(|listing| Step::Op(Op::List(Box::new(listing))))
                 }
                 Kind::Alone(Alone::Flush) => self.session.flush(context, command, words),
-                Kind::Eval { .. } => shared.scripts.eval(&self.session, context, command, words, &mut loads),
+                Kind::Eval { .. } => self.eval(shared, context, command, words, &mut loads),
                 _ => self.step(shared, command, words),
             };
             if !self.session.effects.is_empty() {

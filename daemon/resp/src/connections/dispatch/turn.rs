@@ -126,6 +126,12 @@ impl Connection {
                 if let Err(error) = self.dispatch(shared, &mut words, (position, is_resumed)) {
                     self.reply(&error);
                 }
+                // A command that is not yet parsed still needs its view.
+                if self.session.functions.is_some()
+                    && !matches!(self.awaited, Some(Awaited::Gate(_) | Awaited::Census(_)))
+                {
+                    self.session.functions = None;
+                }
                 if !is_large {
                     self.running.keep(0, [words]);
                 }

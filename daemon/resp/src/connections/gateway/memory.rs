@@ -83,11 +83,11 @@ impl Gateway {
     /// Charges what changes slowly, and gives back what others need.
     #[cold]
     pub(super) fn review_memory(&mut self, now: Instant) {
-        let Shared { memory, executor, pool, index, .. } = &mut self.shared;
+        let Shared { memory, executor, functions, pool, index, .. } = &mut self.shared;
         memory.review_at = now + REVIEW_PERIOD;
         let is_needed = memory.is_borrowing() && (memory.is_tight() || pool.reservations.usage().1 > 0);
         let capacity = if is_needed { memory.guaranteed / CACHE_DIVISOR } else { usize::MAX };
-        memory.cache_bytes = executor.trim_caches(capacity);
+        memory.cache_bytes = executor.trim_caches(capacity) + functions.trim(capacity);
         if *index == 0 {
             memory.cache_bytes += pool.scripts.trim(capacity);
             memory.cache_bytes += pool.cursors.write().trim(capacity);

@@ -66,8 +66,10 @@ impl UncertainWrites {
                 }
                 is_shared || self.blocks_scripts && unit.steps.iter().any(Step::may_miss)
             }
-            Work::Walk(_) => true,
-            Work::Reply(_) | Work::Blocking(_) | Work::Resolve(_) | Work::Map(_) => false,
+            Work::Walk(_) | Work::Change(..) => true,
+            Work::Reply(_) | Work::Blocking(_) | Work::Resolve(_) | Work::Map(_) | Work::Libraries(_) => {
+                false
+            }
         })
     }
 }

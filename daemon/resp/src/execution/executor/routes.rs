@@ -21,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_commands::op::Op;
 use haystack_commands::pubsub::mailbox;
-use haystack_commands::script::Hash;
+use haystack_commands::script::Routine;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, Slot};
@@ -44,7 +44,7 @@ const SCATTERED_SWITCHES: usize = 4;
 /// What similar units have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Actor {
-    Script(Hash),
+    Script(Routine),
     /// The commands that run as functions, with one bit for each name.
     Commands(u128),
 }
@@ -56,7 +56,7 @@ fn actors(unit: &Unit) -> impl Iterator<Item = Actor> {
     };
     let commands = std::iter::once_with(move || unit.ops().fold(0, |bits, op| bits | bit(op)));
     unit.calls()
-        .map(|call| Actor::Script(call.hash))
+        .map(|call| Actor::Script(call.routine()))
         .chain(commands.filter(|bits| *bits != 0).map(Actor::Commands))
 }
 
@@ -80,7 +80,7 @@ fn must_stay(backend: &Backend, unit: &Unit) -> bool {
         || !unit.writes()
         || unit.key_uses() == 0 && backend.client.map().is_none_or(|map| map.partitions.len() > 1)
         || unit.attempt().is_some_and(|it| it.may_deliver_several() || it.progress.read().is_cancelled)
-        || unit.calls().any(|call| call.only_loads)
+        || unit.calls().any(|call| call.only_loads())
         || unit.shared_mailbox().is_some()
 }
 

@@ -67,7 +67,7 @@ impl Txn {
         if !is_sound || !needs.keys().all(is_readable) {
             return None;
         }
-        let later: Vec<_> = calls.filter(|it| it.hash == call.hash).collect();
+        let later: Vec<_> = calls.filter(|it| it.hash == call.hash && it.action == call.action).collect();
         let mut ahead = keys_ahead(&self.inputs, &needs, (script, call), &later);
         ahead.retain(|key, _| !buffer.has(key) && !is_hot(key) && is_local(cx.backend, key));
         read_rows_ahead(&mut needs, self.attempt.passes + self.attempt.supplies + 1, later.len() as u32);

@@ -73,7 +73,7 @@ impl Inputs {
                     && match step {
                         Step::Op(op) => op.allows_parts(),
                         // A script that needs all of a long string misses it.
-                        Step::Script(call) => !call.only_loads,
+                        Step::Script(call) => !call.only_loads(),
                         Step::Reply(_) => false,
                     };
                 step.for_each_key(|key, needs_value| {

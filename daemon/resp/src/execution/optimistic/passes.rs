@@ -103,11 +103,11 @@ impl Txn {
             _ => Guessing::Imitation,
         };
         let demands = if may_demand { self.demands_allowed() } else { 0 };
-        let mut hashes = BTreeSet::new();
+        let mut routines = BTreeSet::new();
         let prepared = |(script, (call, seed)): (usize, (&Call, u64))| {
             let mut call = call.clone();
             // Further calls of a script guess at first, so that one read serves the misses of all.
-            let prefers_guesses = !hashes.insert(call.hash) && guessing != Guessing::Imitation;
+            let prefers_guesses = !routines.insert(call.routine()) && guessing != Guessing::Imitation;
             call.scope.quota = Quota { txn: self.id, script, demands, prefers_guesses };
             call.scope.context.unix_ms = unix_ms;
             call.scope.seed = seed;

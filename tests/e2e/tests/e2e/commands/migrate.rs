@@ -5,6 +5,7 @@ mod caches;
 mod costs;
 mod export;
 mod follow;
+mod functions;
 mod groups;
 mod interrupted;
 mod round_trip;
@@ -268,11 +269,13 @@ fn whatever_the_cluster_cannot_hold_is_reported() {
     redis.run(&format!("HSET hash f v; XGROUP CREATECONSUMER jobs g {}", "c".repeat(1001)));
     let expected = json!({ "too_large": 2, "invalid_name": 1, "database": 1, "consumer_groups": 1 });
     redis.run("SELECT 17; SET high v");
-    let library = "#!lua name=lib\nredis.register_function('f', function() end)";
+    let library =
+        format!("#!lua name=lib\nredis.register_function('f', function() end){}", " ".repeat(1 << 20));
     redis::cmd("FUNCTION").arg(("LOAD", library)).exec(&mut redis.connection).unwrap();
     let report = import(&cluster, &redis.address, 1);
     assert_eq!((problems(&report), &report["left_behind"]["function_libraries"]), (expected, &json!(1)));
     assert_eq!([ok(&cluster, "list"), ok(&cluster, "list {haystack.")], ["hash\njobs\nseen\n", ""]);
+    redis.run("FUNCTION FLUSH");
     import(&cluster, &format!("{}/17 --db 5", redis.address), 0);
     assert_eq!(ok(&cluster, "get high --db 5"), "v");
 }

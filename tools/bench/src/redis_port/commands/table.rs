@@ -183,6 +183,8 @@ const ROWS: &str = "\
     PUBSUB NUMSUB channel
     EVAL return(1) 0
     EVAL_RO return(1) 0
+    FCALL one 0
+    FCALL_RO one 0
     SCRIPT LOAD return(1)
     WATCH n; UNWATCH
     DBSIZE

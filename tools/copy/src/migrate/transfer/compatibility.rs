@@ -18,11 +18,12 @@ const ADMINISTRATIVE: &str = "bgrewriteaof bgsave debug failover hotkeys hpttl l
     restore-asking save shutdown slaveof sync trimslots";
 
 /// The subcommands that the cluster has, of those commands that applications use. The command table lists only commands.
-const SUBCOMMANDS: [(&str, &str); 7] = [
+const SUBCOMMANDS: [(&str, &str); 8] = [
     (
         "client",
         "caching getname getredir id info kill list no-evict no-touch reply setinfo setname tracking trackinginfo unblock",
     ),
+    ("function", "delete flush list load"),
     ("memory", "usage"),
     ("object", "encoding refcount"),
     ("pubsub", "channels numpat numsub shardchannels shardnumsub"),
@@ -36,11 +37,6 @@ const OPTIONAL_SUBCOMMANDS: &str = "capa doctor help kill pause unpause";
 impl Transfer<'_> {
     /// Tells of each difference once.
     pub(super) fn compare_settings(&mut self, topology: &Topology) -> Result<(), Failure> {
-        if topology.survey.0.iter().any(|sample| sample.libraries > 0) {
-            self.warn_once(
-                "the source has function libraries, but the cluster has no FCALL. Change their callers to EVAL".to_owned(),
-            );
-        }
         self.compare_commands(&topology.survey);
         self.compare_eviction(topology);
         self.compare_notifications(topology)

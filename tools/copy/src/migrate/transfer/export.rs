@@ -53,6 +53,7 @@ impl Transfer<'_> {
     pub(in super::super) fn export(&mut self, topology: &mut Topology) -> Result<(), Failure> {
         let remote = Rc::clone(&topology.remote);
         say(&format!("exporting about {} to {}", count(self.report.total, "key"), remote.name));
+        self.export_libraries(&remote)?;
         let shards = remote.shards(false)?;
         let mut connection = self.context.open()?;
         let (present, absent): (Vec<_>, Vec<_>) =

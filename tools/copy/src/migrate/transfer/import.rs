@@ -40,7 +40,6 @@ impl Transfer<'_> {
     ) -> Result<Option<String>, Failure> {
         let remote = &topology.remote;
         self.compare_settings(topology)?;
-        self.report.libraries = remote.libraries;
         self.report.scripts = remote.scripts;
         if !self.report.is_mirror {
             return Ok(None);
@@ -124,6 +123,7 @@ impl Transfer<'_> {
         if self.report.restarts == 0 {
             say(&message);
         }
+        self.import_libraries(&remote, &topology.survey)?;
         let mut copies = Vec::new();
         let mut copied = Filter::new(total);
         for (shard, database) in self.paired(&shards).into_iter().filter(|(shard, _)| shard.exists) {

@@ -14,7 +14,7 @@ use super::round_trip::contents::{Contents, Detail};
 use super::*;
 
 /// A running `import --follow`.
-struct Follower(Process);
+pub(super) struct Follower(Process);
 
 impl Follower {
     /// Starts to follow, and waits until the copy has caught up.
@@ -25,7 +25,7 @@ impl Follower {
     }
 
     /// The follower does not wait for the test's own connections to close.
-    fn spawn(cluster: &Cluster, rest: &str) -> Self {
+    pub(super) fn spawn(cluster: &Cluster, rest: &str) -> Self {
         Self::spawn_strict(cluster, &format!("{rest} --ignore-clients"))
     }
 
@@ -33,13 +33,13 @@ impl Follower {
         Self(spawn(&mut command(cluster, &format!("import --json --follow redis://{rest}"))))
     }
 
-    fn until(&self, text: &str) -> String {
+    pub(super) fn until(&self, text: &str) -> String {
         self.0.logs_until(text).join("\n")
     }
 
     /// Gives the cue, and returns the report.
     #[track_caller]
-    fn finish(self, status: i32) -> Value {
+    pub(super) fn finish(self, status: i32) -> Value {
         self.0.signal(Signal::USR1);
         self.end(status)
     }

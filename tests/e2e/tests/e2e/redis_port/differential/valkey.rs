@@ -1,5 +1,7 @@
 //! The commands that Debian's Redis lacks or answers differently, compared with the server in `HAYSTACK_VALKEY_9`.
 
+mod functions;
+
 use haystack_wire::rng::Rng;
 
 use super::super::raw::Frame;

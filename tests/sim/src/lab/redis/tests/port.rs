@@ -27,6 +27,7 @@ mod failover;
 mod field_expiry;
 mod flushes;
 mod full;
+mod functions;
 mod grants;
 mod groups;
 mod idle;

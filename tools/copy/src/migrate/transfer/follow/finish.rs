@@ -79,6 +79,7 @@ impl Follower<'_, '_> {
         self.source.topology.confirm()?;
         let after = self.source.survey().clone();
         self.report_late_writes(late, &before, &after)?;
+        self.transfer.import_libraries(&self.source.topology.remote, &after)?;
         self.audit_cluster()?;
         if before.evicted() == after.evicted()
             && !self.transfer.report.has_problems()

@@ -78,6 +78,7 @@ impl Follower<'_, '_> {
         self.find_obstacles()?.add_to(&mut report);
         self.audit_cluster()?;
         self.transfer.compare_settings(&self.source.topology)?;
+        self.transfer.import_libraries(&self.source.topology.remote, &before)?;
         self.source.topology.confirm()?;
         let after = self.source.survey().clone();
         let miscount = self.compare_counts(&before, &after)?;

@@ -109,10 +109,10 @@ fn what_the_applications_would_miss_is_told_in_time_and_the_advice_ends_the_warn
     ok(&cluster, "cache add --prefix page:");
     let follower = Follower::spawn(&cluster, &redis.address);
     let said = follower.until("ready:");
-    let expected = ["function libraries", "lacks: FCALL.", "`jobs`", advice[0], advice[1]];
+    let expected = ["`jobs`", advice[0], advice[1]];
     assert!(expected.iter().all(|it| said.matches(it).count() == 1), "{said}");
     redis.run("LCS a b; OBJECT ENCODING hash; OBJECT IDLETIME hash");
-    follower.until("lacks: FCALL, OBJECT IDLETIME.");
+    follower.until("lacks: OBJECT IDLETIME.");
     follower.finish(0);
 
     ok(&cluster, advice[0]);

@@ -43,6 +43,7 @@ const ON_KEYS: &str = "\
     xack @x g 1-0; xdel @x 1-0; xsetid @x 9-0; xtrim @x maxlen 0;
     pfadd @p a; pfcount @p @p; pfmerge @p @p; pfdebug encoding @p; renamenx @p @d; rename @h @d; move @s 5; del @l @g; unlink @x @n;
     eval return(1) 1 @v; eval_ro return(1) 1 @v; evalsha HASH 1 @v; evalsha_ro HASH 1 @v; watch @v;
+    fcall one 1 @v; fcall_ro one 1 @v;
     haystack.changes @v 0";
 
 /// The calls that name no key, or name one elsewhere. They may succeed.
@@ -52,7 +53,7 @@ const OTHERS: &str = "\
     acl users; script show HASH; pubsub channels; pubsub numsub __keyspace@3__:v; latency histogram; config get *; cluster keyslot v;
     haystack.resolve 1; copy own:v v db 0 replace; copy own:v own:v db 3 replace; move own:n 3; publish __keyspace@3__:v del;
     spublish c m; flushdb; flushall; echo a; ping; time; lastsave; role; wait 0 0; waitaof 0 0 0; unwatch; asking; readonly;
-    readwrite; command count; function list; module list; pfselftest; haystack.changes { 0; haystack.changes name 0; select 3";
+    readwrite; command count; function list withcode; module list; pfselftest; haystack.changes { 0; haystack.changes name 0; select 3";
 
 /// The commands that change the connection. The tests use them one by one.
 const OF_CONNECTIONS: &str = "\
@@ -94,6 +95,8 @@ impl Marked {
         store.set_users(&users.map(|(name, keys)| user(name, &format!("read,write,admin{keys}"))));
         let mut root = store.login("root");
         let hash = root.call(&["SCRIPT", "LOAD", "return 1 -- SECRET"]).body;
+        let function = "{function_name = 'one', callback = function() return 1 end, flags = {'no-writes'}}";
+        root.call(&["FUNCTION", "LOAD", &format!("#!lua name=SECRET\nredis.register_function{function}")]);
         let mut marked = Self { store, root, hash };
         marked.root.pipeline("CONFIG SET slowlog-log-slower-than 0; CLIENT SETNAME SECRET");
         for database in [3, 0] {
@@ -103,6 +106,8 @@ impl Marked {
                 .pipeline(&format!("SELECT {database}; SET name:SECRET 1; {}", commands.join("; ")));
             assert!(!replies.contains("-ERR"), "{replies}");
         }
+        // The last follower learns of these writes with some delay.
+        marked.store.pass(1000 * MILLIS);
         marked
     }
 

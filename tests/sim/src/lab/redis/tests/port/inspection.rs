@@ -53,7 +53,7 @@ const ANSWERED: &[(&str, &str)] = &[
     ("XINFO STREAM s", "$6 length :1"),
 ];
 
-/// No module or function can be loaded, and `latency-monitor-threshold` is 0.
+/// No module can be loaded, no function is, and `latency-monitor-threshold` is 0.
 const TRULY_EMPTY: &str =
     "COMMAND LIST FILTERBY MODULE json; FUNCTION LIST; LATENCY HISTORY command; LATENCY LATEST; MODULE LIST";
 
@@ -65,7 +65,7 @@ const REFUSED: &str = "ACL CAT; ACL DRYRUN default GET k; ACL GENPASS; ACL LOG; 
 
 /// The commands whose `HELP` is an error too.
 const CONTAINERS: &str =
-    "ACL CLIENT CLUSTER COMMAND COMMANDLOG CONFIG FUNCTION LATENCY MEMORY MODULE OBJECT PUBSUB SCRIPT";
+    "ACL CLIENT CLUSTER COMMAND COMMANDLOG CONFIG LATENCY MEMORY MODULE OBJECT PUBSUB SCRIPT";
 
 #[test]
 fn each_command_of_inspection_gives_a_true_value_or_an_error() {

@@ -67,7 +67,7 @@ fn forms(command: &str) -> Vec<String> {
 fn every_read_only_command_is_listed() {
     let store = Settings::single(1).start();
     let redis = &mut store.raw(0);
-    let commands = [LOOKS, READS, TOUCHES, "eval_ro; evalsha_ro; haystack.changes; pfselftest"]
+    let commands = [LOOKS, READS, TOUCHES, "eval_ro; evalsha_ro; fcall_ro; haystack.changes; pfselftest"]
         .into_iter()
         .flat_map(listed);
     let names = Vec::from_iter(commands.filter_map(|command| command.split(' ').next()));

@@ -1,0 +1,99 @@
+//! Function libraries in backups, dumps, imports and exports, and after the removal of their user.
+
+use super::follow::Follower;
+use super::*;
+
+/// Loads or replaces a library whose only function has the library's name, and returns a number.
+fn load(connection: &mut redis::Connection, name: &str, number: u8) {
+    let source = format!(
+        "#!lua name={name}\nredis.register_function{{function_name='{name}', description='\u{e9}', flags={{'no-writes'}}, \
+         callback=function() return {number} end}}"
+    );
+    redis::cmd("FUNCTION").arg(("LOAD", "REPLACE", source)).exec(connection).unwrap();
+}
+
+/// What the functions `a`, `b` and `c` return, with 0 for one that is missing.
+fn results(connection: &mut redis::Connection) -> [u8; 3] {
+    ["a", "b", "c"].map(|name| match redis::cmd("FCALL_RO").arg((name, 0)).query(connection) {
+        Err(error) if error.detail() == Some("Function not found") => 0,
+        result => result.unwrap(),
+    })
+}
+
+#[test]
+fn only_whole_backups_and_dumps_have_the_libraries() {
+    let (source, mut redis) = with_redis_port(&[]);
+    load(&mut redis, "a", 1);
+    call::<()>(&mut redis, "SET {k} v");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup").display().to_string();
+    ok(&source, &format!("backup {file}"));
+    let dump = |flags: &str| ok(&source, format!("dump {flags}").trim_end());
+
+    let (target, mut redis) = with_redis_port(&[]);
+    ok(&target, &format!("restore {file}"));
+    assert_eq!(results(&mut redis), [1, 0, 0]);
+    call::<()>(&mut redis, "FUNCTION FLUSH");
+    for flags in ["--prefix {", "--prefix= --db 0"] {
+        ok(&target, &format!("restore {flags} {file}"));
+        run(&target, "load -", dump(flags), 0);
+    }
+    assert_eq!(results(&mut redis), [0, 0, 0]);
+    run(&target, "load -", dump(""), 0);
+    assert_eq!((results(&mut redis), call(&mut redis, "DBSIZE")), ([1, 0, 0], 1));
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn libraries_are_imported_and_exported_like_keys() {
+    let (cluster, mut ours) = with_redis_port(&[]);
+    let mut redis = Redis::start(&[]);
+    let address = redis.address.clone();
+    let theirs = &mut redis.connection;
+    let left_behind = |report: Value| report["left_behind"]["function_libraries"].as_u64().unwrap();
+    load(theirs, "a", 1);
+    load(theirs, "b", 1);
+    assert_eq!(left_behind(import(&cluster, &format!("{address} --prefix k"), 0)), 2);
+    load(&mut ours, "b", 2);
+    assert_eq!(left_behind(import(&cluster, &address, 1)), 1);
+    assert_eq!(results(&mut ours), [1, 2, 0]);
+    assert_eq!(left_behind(import(&cluster, &format!("{address}/0 --overwrite"), 0)), 0);
+    assert_eq!(results(&mut ours), [1, 1, 0]);
+    let listed = |connection| call::<redis::Value>(connection, "FUNCTION LIST LIBRARYNAME a WITHCODE");
+    assert_eq!(listed(&mut ours), listed(theirs));
+
+    load(&mut ours, "b", 3);
+    load(&mut ours, "c", 3);
+    assert_eq!(left_behind(export(&cluster, &address, 1)), 1);
+    assert_eq!(results(theirs), [1, 1, 3]);
+    assert_eq!(left_behind(export(&cluster, &format!("{address} --overwrite"), 0)), 0);
+    assert_eq!(results(theirs), [1, 3, 3]);
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn a_follower_has_the_libraries_when_it_is_ready_and_their_changes_when_it_ends() {
+    let (cluster, mut ours) = with_redis_port(&[]);
+    let mut redis = Redis::start(&[]);
+    load(&mut redis.connection, "a", 1);
+    load(&mut redis.connection, "b", 1);
+    let follower = Follower::spawn(&cluster, &redis.address);
+    follower.until("ready:");
+    assert_eq!(results(&mut ours), [1, 1, 0]);
+    redis.run("FUNCTION DELETE a");
+    load(&mut redis.connection, "b", 2);
+    load(&mut redis.connection, "c", 2);
+    follower.finish(0);
+    assert_eq!(results(&mut ours), [0, 2, 2]);
+}
+
+#[test]
+fn a_removed_user_leaves_no_libraries_to_the_next_of_its_name() {
+    let cluster = Cluster::found(1, &[]);
+    for name in ["web", "shop"] {
+        ok(&cluster, &format!("user add {name} --prefix {name}/"));
+        ok(&cluster, &format!("put {{haystack.db:functions}}{name} libraries"));
+    }
+    ok(&cluster, "user remove web");
+    assert_eq!(ok(&cluster, "list {haystack.db:"), "{haystack.db:functions}shop\n");
+}

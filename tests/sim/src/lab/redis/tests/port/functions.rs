@@ -1,0 +1,190 @@
+//! Function libraries: their changes, their owners, their limits and their costs.
+
+use super::*;
+use crate::scenario::{MILLIS, SECONDS};
+
+const REGISTRY: &str = "{haystack.db:functions}";
+const NOT_FOUND: &str = "-ERR Function not found";
+
+fn source(library: &str, function: &str, body: &str) -> String {
+    format!("#!lua name={library}\nredis.register_function('{function}', function(keys, args) {body} end)")
+}
+
+#[track_caller]
+fn replace(redis: &mut Raw, library: &str, function: &str, body: &str) {
+    assert_eq!(redis.call(&["FUNCTION", "LOAD", "REPLACE", &source(library, function, body)]).body, library);
+}
+
+#[test]
+fn every_daemon_and_thread_sees_each_change_at_once() {
+    let store = Settings { threads: 2, ..Settings::default() }.start();
+    let mut callers = [store.on_thread(0), store.on_thread(1), store.raw(1), store.raw(2)];
+    let mut expect = |reply: &str| {
+        for redis in &mut callers {
+            let replies = redis.pipeline("FCALL f 0; MULTI; FCALL F 0; EXEC; FCALL f 0");
+            assert_eq!(replies, format!("{reply}; +OK; +QUEUED; *1 {reply}; {reply}"));
+            let count = u8::from(reply != NOT_FOUND);
+            assert!(redis.ask(&["INFO", "memory"]).contains(&format!("number_of_functions:{count}")));
+        }
+    };
+    let admin = &mut store.raw(1);
+    for removal in ["FUNCTION DELETE l", "FUNCTION FLUSH ASYNC"] {
+        expect(NOT_FOUND);
+        for version in 1..3 {
+            replace(admin, "l", "f", &format!("return {version}"));
+            expect(&format!(":{version}"));
+        }
+        check(admin, removal, "+OK");
+    }
+    expect(NOT_FOUND);
+    store.until("the empty registry to be deleted", || store.stored_keys().is_empty());
+}
+
+#[test]
+fn only_a_change_that_withdraws_code_waits() {
+    let store = Store::start();
+    let redis = &mut store.raw(0);
+    let mut waits = |library, body| {
+        let start = store.now();
+        replace(redis, library, library, body);
+        store.now() - start >= 500 * MILLIS
+    };
+    let changes =
+        [("a", "return 1"), ("a", "return 1"), ("a", "return 2"), ("a", "return 2"), ("b", "return 1")];
+    assert_eq!(changes.map(|(library, body)| waits(library, body)), [false, false, true, false, false]);
+}
+
+#[test]
+fn a_load_that_repeats_an_unfinished_one_waits_too() {
+    let store = Store::start();
+    let [mut first, mut second, mut caller] = [0, 1, 2].map(|daemon| store.raw(daemon));
+    replace(&mut first, "l", "f", "return 1");
+    check(&mut caller, "FCALL f 0", ":1");
+    first.send(&encode(&["FUNCTION", "LOAD", "REPLACE", &source("l", "f", "return 2")]));
+    store.until("the new code", || ask(&mut second, "FUNCTION LIST WITHCODE").contains("return 2"));
+    replace(&mut second, "l", "f", "return 2");
+    check(&mut caller, "FCALL f 0", ":2");
+}
+
+#[test]
+fn one_of_several_libraries_with_the_same_function_is_loaded() {
+    let store = Store::start();
+    for function in ["f", "g", "h"] {
+        let connections = [0, 1, 2].map(|daemon| std::cell::RefCell::new(Some(store.raw(daemon))));
+        let replies = store.concurrently(3, async |daemon| {
+            let mut redis = connections[daemon].take().unwrap();
+            let source = source(&format!("{function}{daemon}"), function, &format!("return {daemon}"));
+            call(&mut redis, &["FUNCTION", "LOAD", &source]).await.to_string()
+        });
+        let refusal = format!("-ERR Function {function} already exists");
+        let winners = Vec::from_iter((0..3).filter(|daemon| replies[*daemon] != refusal));
+        assert_eq!(winners.len(), 1, "{replies:?}");
+        check(&mut store.raw(0), &format!("FCALL {function} 0"), &format!(":{}", winners[0]));
+    }
+    assert_eq!(run(&mut store.raw(1), "FUNCTION LIST").items.len(), 3);
+}
+
+#[test]
+fn libraries_are_no_keys_and_outlast_flushes_splits_and_restarts() {
+    let store = Settings { is_durable: true, partitions: 1, ..Settings::default() }.start();
+    let redis = &mut store.raw(0);
+    replace(redis, "l", "f", "return redis.call('INCR', keys[1])");
+    assert_eq!(redis.pipeline("DBSIZE; KEYS *; RANDOMKEY; FLUSHALL; FCALL f 1 n"), ":0; *0; $-1; +OK; :1");
+    assert_eq!(scan(|cursor| redis.call(&["SCAN", cursor])), ["n"]);
+    assert!(redis.ask(&["GET", REGISTRY]).starts_with("-NOPERM"));
+    store.split(1);
+    store.restart_all();
+    check(&mut store.raw(2), "FCALL f 1 n", ":2");
+}
+
+#[test]
+fn a_cache_never_evicts_libraries_and_a_full_store_lets_them_go() {
+    let store = Settings { memory_limit: Some(4 << 20), ..Settings::single(1) }.start();
+    let redis = &mut store.raw(0);
+    replace(redis, "a", "f", "return 1");
+    replace(redis, "b", "g", "return 2");
+    check(redis, "CONFIG SET maxmemory-policy allkeys-lru", "+OK");
+    let value = "x".repeat(100_000);
+    (0..60).for_each(|key| drop(redis.call(&["SET", &key.to_string(), &value])));
+    check(redis, "EXISTS 0", ":0");
+    store.pass(SECONDS);
+    check(redis, "FCALL f 0", ":1");
+    check(redis, "CONFIG SET maxmemory-policy noeviction", "+OK");
+    fill(redis, 0);
+    assert_eq!(
+        redis.pipeline("FUNCTION DELETE a; FCALL g 0; FUNCTION FLUSH; FUNCTION LIST"),
+        "+OK; :2; +OK; *0"
+    );
+}
+
+#[test]
+fn a_confined_user_has_its_own_libraries_and_calls_shared_ones_with_its_own_grant() {
+    let store = Settings::single(2).start();
+    let users = [
+        ("root", "read,write,admin"),
+        ("reader", "read"),
+        ("web", "read,write,admin own:"),
+        ("twin", "read,write,admin own:"),
+    ];
+    store.set_users(&users.map(|(name, grants)| user(name, grants)));
+    let [mut root, mut reader, mut web, mut twin] = users.map(|(name, _)| store.login(name));
+    replace(&mut root, "shared", "run", "return redis.call(unpack(args)) --[[ SECRET ]]");
+    check(&mut web, "FCALL run 0 SET own:k 1", "+OK");
+    for (redis, call) in [(&mut web, "FCALL run 0 GET k"), (&mut reader, "FCALL run 0 SET k 1")] {
+        assert!(ask(redis, call).starts_with("-NOPERM"), "{call}");
+    }
+    for change in ["FUNCTION FLUSH", "FUNCTION DELETE shared", "FUNCTION LOAD x"] {
+        assert!(ask(&mut reader, change).starts_with("-NOPERM"), "{change}");
+    }
+    assert_eq!(web.pipeline("FUNCTION LIST WITHCODE; FUNCTION DELETE shared"), "*0; -ERR Library not found");
+
+    replace(&mut web, "shared", "run", "return 'planted'");
+    check(&mut web, "FCALL run 0 PING", "$7 planted");
+    replace(&mut web, "private", "only", "return 1");
+    for redis in [&mut root, &mut reader, &mut twin] {
+        assert_eq!(redis.pipeline("FCALL run 0 PING; FCALL only 0"), format!("+PONG; {NOT_FOUND}"));
+        assert!(!ask(redis, "FUNCTION LIST WITHCODE").contains("planted"));
+    }
+    check(&mut twin, "FUNCTION FLUSH", "+OK");
+    check(&mut web, "FCALL only 0", ":1");
+    assert_eq!(
+        web.pipeline("FUNCTION FLUSH; FCALL run 0 PING; FCALL only 0"),
+        format!("+OK; +PONG; {NOT_FOUND}")
+    );
+}
+
+#[test]
+fn libraries_are_limited_in_size_and_change_only_outside_transactions() {
+    let store = Settings::single(1).start();
+    let redis = &mut store.raw(0);
+    let padded = |len| format!("return #'{}'", "x".repeat(len));
+    replace(redis, "a", "f", &padded(600_000));
+    for (library, len) in [("b", 600_000), ("a", 1 << 20)] {
+        let reply = redis.ask(&["FUNCTION", "LOAD", "REPLACE", &source(library, "g", &padded(len))]);
+        assert!(reply.starts_with("-ERR the function libraries would exceed 1048576 bytes"), "{reply:.200}");
+    }
+    let replies = redis.pipeline("MULTI; FUNCTION FLUSH; EXEC; FUNCTION DUMP; FUNCTION RESTORE x; FCALL f 0");
+    assert!(replies.contains("not allowed inside a transaction; -EXECABORT"), "{replies}");
+    assert!(replies.matches("not supported").count() == 2 && replies.ends_with(":600000"), "{replies}");
+    assert_eq!(run(redis, "MULTI; FUNCTION LIST; EXEC").items[0].items.len(), 1);
+}
+
+#[test]
+fn steady_calls_never_wait_for_the_registry_and_rarely_read_it() {
+    let store = Settings { partitions: 1, ..Settings::default() }.start();
+    let redis = &mut store.raw((store.leader(REGISTRY).unwrap() + 1) % 3);
+    let body = "return redis.call('INCR', 'n')";
+    replace(redis, "l", "f", &format!("{body} --[[{}]]", "x".repeat(50_000)));
+    let hash = redis.call(&["SCRIPT", "LOAD", &format!("{body} --[[{}]]", "x".repeat(1000))]).body;
+    let [script, function] = [format!("EVALSHA {hash} 1 n"), "FCALL f 1 n".to_owned()].map(|call| {
+        run(redis, &call);
+        store.work(|| {
+            for _ in 0..200 {
+                assert!(ask(redis, &call).starts_with(':'));
+                store.pass(5 * MILLIS);
+            }
+        })
+    });
+    assert!(function.entries <= script.entries + 2, "{function:?} {script:?}");
+    assert!(function.bytes < script.bytes * 11 / 10, "{function:?} {script:?}");
+}

@@ -1,0 +1,85 @@
+//! Changes the cluster's function libraries over the native protocol.
+
+use haystack_client::core::data::Answer;
+use haystack_client::{Connection, Error, Refusal, Version};
+use haystack_commands::functions::{LEASE, Registry, SHARED, registry_key};
+use haystack_wire::level::Feature;
+use haystack_wire::message::data::Verdict;
+
+use crate::clock::pause;
+use crate::collections::ask;
+use crate::context::{Context, say};
+use crate::failure::{Exit, Failure};
+
+/// Whether the cluster is known to be at a level without functions.
+pub(crate) fn are_unavailable(context: &Context) -> bool {
+    context.requirement.level().is_some_and(|level| !level.has(Feature::Functions))
+}
+
+/// Whether the client's key is that of a confined user, which cannot use any registry.
+pub(crate) fn is_confined(connection: &mut Connection) -> bool {
+    matches!(connection.get(registry_key(SHARED)), Err(Error::Refused(Refusal::Denied(_))))
+}
+
+/// The shared registry, and its version if it is stored.
+pub(crate) fn read(
+    connection: &mut Connection,
+    context: &Context,
+) -> Result<(Registry, Option<Version>), Failure> {
+    let stored = connection.get(registry_key(SHARED)).map_err(|error| context.failure(&error, false))?;
+    let Some(stored) = stored else { return Ok((Registry::default(), None)) };
+    let damaged =
+        || Failure::new(Exit::No, "the cluster's function libraries are damaged: send FUNCTION FLUSH");
+    Ok((Registry::decode(&stored.value).ok_or_else(damaged)?, Some(stored.version)))
+}
+
+/// Applies `edit` to the shared registry, again if that changes meanwhile. `edit` returns whether it has changed anything.
+/// Afterward, no daemon runs code that was replaced.
+pub(crate) fn change(
+    connection: &mut Connection,
+    context: &Context,
+    mut edit: impl FnMut(&mut Registry) -> bool,
+) -> Result<(), Failure> {
+    loop {
+        let (mut registry, version) = read(connection, context)?;
+        if !edit(&mut registry) {
+            return Ok(());
+        }
+        let transaction = registry
+            .replacing(SHARED, version)
+            .map_err(|_| Failure::new(Exit::No, "the function libraries are too large"))?;
+        match ask(connection, transaction.into()).map_err(|error| context.failure(&error, true))? {
+            Answer::Executed { verdict: Verdict::Then(_), .. } => {
+                if registry.is_unsettled {
+                    pause(LEASE);
+                }
+                return Ok(());
+            }
+            Answer::Executed { verdict: Verdict::Otherwise(_), .. } => {}
+            _ => return Err(context.failure(&Error::Protocol("unexpected answer to a write".into()), true)),
+        }
+    }
+}
+
+/// Deletes the libraries of a removed user, so that a later user of the same name does not run them. The user stays removed
+/// if that fails, for example during an outage, so a failure is only reported.
+pub fn delete_libraries(user: &str, context: &Context) {
+    let key = registry_key(user);
+    let delete = || {
+        let mut connection = context.open()?;
+        if connection.get(&key).map_err(|error| context.failure(&error, false))?.is_some() {
+            connection.delete(&key).map_err(|error| context.failure(&error, true))?;
+            pause(LEASE);
+        }
+        Ok::<_, Failure>(())
+    };
+    if !are_unavailable(context)
+        && let Err(failure) = delete()
+    {
+        say(&format!(
+            "warning: function libraries of {user} may remain: {}. Before you reuse the name, run `haystackctl delete '{}'`",
+            failure.message,
+            String::from_utf8_lossy(&key)
+        ));
+    }
+}
