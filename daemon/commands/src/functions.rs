@@ -37,7 +37,7 @@ pub const SHARED: &str = "";
 /// The owner of the registry that a user's `FUNCTION` commands act on.
 ///
 /// A function runs with the grant of its caller, so a confined user must not write code that others call. Any other user
-/// who may write could change the shared registry over the native protocol anyway.
+/// who may write shares its libraries, as in Redis. It can already change all the data that they act on.
 pub fn owner<'a>(user: &'a str, grant: &Grant) -> &'a str {
     if grant.is_confined() { user } else { SHARED }
 }
@@ -208,7 +208,10 @@ impl Registry {
     }
 
     /// The value to store, or `None` if the key is to be deleted.
-    fn stored(&self) -> Result<Option<Bytes>, Reply> {
+    ///
+    /// # Errors
+    /// If the registry exceeds its limit.
+    pub fn stored(&self) -> Result<Option<Bytes>, Reply> {
         let value = encoding::encode(self);
         if value.len() > REGISTRY_BYTES_MAX {
             return Err(too_large());

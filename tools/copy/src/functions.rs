@@ -1,8 +1,9 @@
 //! Changes the cluster's function libraries over the native protocol.
 
+use bytes::Bytes;
 use haystack_client::core::data::Answer;
 use haystack_client::{Connection, Error, Refusal, Version};
-use haystack_commands::functions::{LEASE, Registry, SHARED, registry_key};
+use haystack_commands::functions::{LEASE, REGISTRY_PREFIX, Registry, SHARED, registry_key};
 use haystack_wire::level::Feature;
 use haystack_wire::message::data::Verdict;
 
@@ -10,6 +11,8 @@ use crate::clock::pause;
 use crate::collections::ask;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
+use crate::lines::Record;
+use crate::output::quoted_key;
 
 /// Whether the cluster is known to be at a level without functions.
 pub(crate) fn are_unavailable(context: &Context) -> bool {
@@ -61,8 +64,31 @@ pub(crate) fn change(
     }
 }
 
-/// Deletes the libraries of a removed user, so that a later user of the same name does not run them. The user stays removed
-/// if that fails, for example during an outage, so a failure is only reported.
+/// Whether a record is a registry.
+pub(crate) fn is_registry(record: &Record) -> bool {
+    record.part.is_none() && record.key.starts_with(REGISTRY_PREFIX.as_bytes())
+}
+
+/// Adds the libraries of a stored registry to one that is about to replace it, except those with the same names. Returns
+/// the value to write, and whether that withdraws code.
+pub(crate) fn merge(stored: &Bytes, loaded: &Bytes) -> Result<(Bytes, bool), String> {
+    let Some(mut registry) = Registry::decode(stored).filter(|_| stored != loaded) else {
+        return Ok((loaded.clone(), false));
+    };
+    for library in Registry::decode(loaded).ok_or("its function libraries are damaged")?.libraries() {
+        registry.insert(library.clone()).map_err(|_| {
+            format!(
+                "another library has a function of the library {}. Remove that one with FUNCTION DELETE",
+                quoted_key(library.name())
+            )
+        })?;
+    }
+    let value = registry.stored().map_err(|_| "the function libraries would be too large. Delete some")?;
+    Ok((value.unwrap_or_else(|| loaded.clone()), registry.is_unsettled))
+}
+
+/// Deletes the libraries under a user's name, so that a later user of the same name does not run them. Users can be changed
+/// during an outage too, so a failure is only reported.
 pub fn delete_libraries(user: &str, context: &Context) {
     let key = registry_key(user);
     let delete = || {
@@ -77,7 +103,7 @@ pub fn delete_libraries(user: &str, context: &Context) {
         && let Err(failure) = delete()
     {
         say(&format!(
-            "warning: function libraries of {user} may remain: {}. Before you reuse the name, run `haystackctl delete '{}'`",
+            "warning: function libraries of {user} may remain: {}. Before the name is used again, run `haystackctl delete '{}'`",
             failure.message,
             String::from_utf8_lossy(&key)
         ));

@@ -8,13 +8,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::time::{Duration, Instant};
 
-use haystack_client::Error;
+use haystack_client::{Error, Refusal};
+use haystack_commands::functions::LEASE;
 use haystack_wire::database::Database;
 
 use super::batch::{Batch, Content, Line};
 use super::renumber::Renumbering;
 use super::report::{Report, Stop};
-use crate::clock::now;
+use crate::clock::{now, pause};
+use crate::functions::{is_registry, merge};
 use crate::lines::Record;
 use crate::output::quoted_key;
 use crate::writer::flight::{Flight, Stage};
@@ -60,6 +62,7 @@ pub(crate) struct Loader<'a, P: Pipe, W> {
     last: Option<Instant>,
     collections: Collections,
     renumbering: Option<Renumbering>,
+    has_replaced_functions: bool,
     report: Report,
 }
 
@@ -76,6 +79,7 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
             last: None,
             collections: Collections::default(),
             renumbering: None,
+            has_replaced_functions: false,
             report: Report::default(),
         }
     }
@@ -114,6 +118,9 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
         }
         self.finish_collections();
         writer.discard_drafts(self.strings.pipe);
+        if self.has_replaced_functions {
+            pause(LEASE);
+        }
         Report {
             elapsed: now() - start,
             retries: self.strings.retries,
@@ -145,14 +152,34 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
                 }
                 continue;
             };
-            if matches!(&line.content, Content::Record(record) if self.strings.delays(record) || self.collections.delays(record))
-            {
+            if matches!(&line.content, Content::Record(record) if self.delays(record)) {
                 return;
             }
             if let Some(line) = self.lines.pop_front() {
                 self.begin(line);
             }
         }
+    }
+
+    /// Whether a record must wait. A registry needs a blocking read, which would discard the replies of others.
+    fn delays(&self, record: &Record) -> bool {
+        self.strings.delays(record)
+            || self.collections.delays(record)
+            || is_registry(record) && !self.strings.is_idle()
+    }
+
+    /// Keeps the libraries that a registry would replace, as a load keeps the keys that its input lacks.
+    fn merge_registry(&mut self, record: &mut Record) -> Result<(), Outcome> {
+        let stored = match self.strings.pipe.connection().get(&record.key) {
+            // A key without the right to read may still write.
+            Ok(None) | Err(Error::Refused(Refusal::Forbidden)) => return Ok(()),
+            Ok(Some(stored)) => stored.value,
+            Err(error) => return Err(Outcome::Failed(error)),
+        };
+        let (value, withdraws_code) = merge(&stored, &record.value).map_err(Outcome::Invalid)?;
+        record.value = value;
+        self.has_replaced_functions |= withdraws_code;
+        Ok(())
     }
 
     fn take(&mut self, batch: Batch) {
@@ -187,11 +214,12 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
             }
             Content::Bad(bad) => self.refuse(number, span, &bad.to_string(), false),
             Content::Record(record) if record.part.is_some() => self.collections.push(number, span, record),
-            Content::Record(record) => {
+            Content::Record(mut record) => {
                 if self.strings.is_idle() {
                     self.last = Some(now());
                 }
-                self.strings.start((number, span), Flight::new(Cow::Owned(record), Stage::Put), None);
+                let outcome = is_registry(&record).then(|| self.merge_registry(&mut record).err()).flatten();
+                self.strings.start((number, span), Flight::new(Cow::Owned(record), Stage::Put), outcome);
                 self.note_ended();
             }
         }
