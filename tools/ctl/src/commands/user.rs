@@ -33,6 +33,10 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
         UserCommand::Add(asked) => {
             let name = &asked.user.name;
             let Secret { hash, token, .. } = new_secret(asked.password_file.as_deref())?;
+            // A former user of this name may have been removed in another way, or during an outage.
+            if in_effect(&Editor::open(context)?.read()?, name).is_none() {
+                haystack_copy::delete_libraries(name, context);
+            }
             apply(context, name, token, &|old| match old {
                 Some(_) => Err(format!(
                     "user {name} exists already; `haystackctl user passwd {name}` gives it a new password"

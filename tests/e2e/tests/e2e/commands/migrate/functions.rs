@@ -41,6 +41,13 @@ fn only_whole_backups_and_dumps_have_the_libraries() {
     assert_eq!(results(&mut redis), [0, 0, 0]);
     run(&target, "load -", dump(""), 0);
     assert_eq!((results(&mut redis), call(&mut redis, "DBSIZE")), ([1, 0, 0], 1));
+
+    // Like keys, the libraries that a dump lacks stay.
+    load(&mut redis, "a", 2);
+    load(&mut redis, "b", 2);
+    assert_eq!(results(&mut redis), [2, 2, 0]);
+    run(&target, "load -", dump(""), 0);
+    assert_eq!(results(&mut redis), [1, 2, 0]);
 }
 
 #[test]
@@ -95,5 +102,8 @@ fn a_removed_user_leaves_no_libraries_to_the_next_of_its_name() {
         ok(&cluster, &format!("put {{haystack.db:functions}}{name} libraries"));
     }
     ok(&cluster, "user remove web");
+    ok(&cluster, "put {haystack.db:functions}mail libraries");
+    ok(&cluster, "user add mail --prefix mail/");
+    run(&cluster, "user add shop", "", 3);
     assert_eq!(ok(&cluster, "list {haystack.db:"), "{haystack.db:functions}shop\n");
 }
