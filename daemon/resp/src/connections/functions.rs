@@ -9,7 +9,7 @@ mod change;
 mod reads;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use haystack_wire::Instant;
 use haystack_wire::level::Feature;
 
 pub(super) use self::change::{Change, Load};
-use self::reads::{Cached, versions};
+use self::reads::{Cached, Transfer, versions};
 pub(super) use self::reads::{Found, Purpose};
 use super::clients::User;
 use crate::execution::backend::{Backend, Failure, Outcome, Owner};
@@ -48,6 +48,8 @@ pub(super) struct Functions {
     copies: BTreeMap<String, Cached>,
     /// The start of the renewal that is in flight, and its owners.
     renewal: Option<(Instant, Vec<String>)>,
+    /// What the running lookups share, by the first of their owners.
+    transfers: BTreeMap<String, Weak<Transfer>>,
 }
 
 /// The owners of the registries in a user's [`View`], in order.
@@ -126,10 +128,16 @@ impl Functions {
     }
 
     /// The task that reads a user's registries. It transfers only those that differ from the copies.
-    pub(super) fn look_up(&self, user: &User, purpose: Purpose) -> Task<Result<Found, Failure>> {
+    pub(super) fn look_up(&mut self, user: &User, purpose: Purpose) -> Task<Result<Found, Failure>> {
         let owners = owners(user);
         let known = owners.iter().map(|owner| self.copies.get(owner).cloned()).collect();
-        Task::new(move |io| reads::look_up(io, owners, known, purpose))
+        let transfer = self.transfers.get(&owners[0]).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let transfer = Arc::default();
+            self.transfers.retain(|_, it| it.strong_count() > 0);
+            self.transfers.insert(owners[0].clone(), Arc::downgrade(&transfer));
+            transfer
+        });
+        Task::new(move |io| reads::look_up(io, owners, known, transfer, purpose))
     }
 
     /// Keeps the result of a lookup, and returns it as a view.
@@ -190,7 +198,6 @@ mod tests {
             ("FUNCTION DELETE l", refusal),
             ("FCALL f 0", refusal),
             ("FUNCTION LIST", "*0"),
-            ("FUNCTION FLUSH", "+OK"),
         ] {
             let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
             gateway.handle_input(id, format!("{request}\n").as_bytes());

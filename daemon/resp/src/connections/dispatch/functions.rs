@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_commands::functions::{self, owner};
-use haystack_commands::protocol::{OK, Reply};
+use haystack_commands::protocol::Reply;
 use haystack_commands::script::{Action, Hash};
 use haystack_commands::table::{Command, Kind, Local};
 
@@ -127,8 +127,8 @@ impl Connection {
         user.check_right(user.rights.write, &format!("function|{subcommand}"))?;
         let owner = owner(&user.name, user).to_owned();
         let change = match (functions::Request::parse(words)?, check_level(&shared.backend)) {
-            // No library can exist yet.
-            (functions::Request::Flush, Err(_)) => return Ok(Work::Reply(OK)),
+            // Below the level, this finds no library, unless the daemon has yet to learn that the level has risen.
+            (functions::Request::Flush, _) => Change::Flush,
             (_, Err(error)) => return Err(error),
             (functions::Request::Load { name, source, replaces }, _) => {
                 let context = shared.context(&self.session);
@@ -140,7 +140,6 @@ impl Connection {
                 return Ok(Work::Unit(self.unit(vec![Step::Script(call)]), form));
             }
             (functions::Request::Delete(name), _) => Change::Delete(name),
-            (functions::Request::Flush, _) => Change::Flush,
             _ => unreachable!("the other subcommands change nothing"),
         };
         self.session.record_command(words);

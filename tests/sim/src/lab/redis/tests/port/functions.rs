@@ -188,3 +188,19 @@ fn steady_calls_never_wait_for_the_registry_and_rarely_read_it() {
     assert!(function.entries <= script.entries + 2, "{function:?} {script:?}");
     assert!(function.bytes < script.bytes * 11 / 10, "{function:?} {script:?}");
 }
+
+#[test]
+fn the_calls_after_a_change_share_one_transfer_of_the_libraries() {
+    const BYTES: usize = 50_000;
+    let store = Store::start();
+    let caller = (store.leader(REGISTRY).unwrap() + 1) % 3;
+    for version in 1..3 {
+        replace(&mut store.raw(0), "l", "f", &format!("--[[{}]] return {version}", "-".repeat(BYTES)));
+        let work = store.work(|| {
+            let replies = store
+                .concurrently(40, async |_| call(&mut store.raw(caller), &["FCALL", "f", "0"]).await.line);
+            assert!(replies.iter().all(|reply| *reply == format!(":{version}")), "{replies:?}");
+        });
+        assert!(work.bytes < 4 * BYTES as u64, "{work:?}");
+    }
+}
