@@ -54,7 +54,8 @@ pub(crate) fn are_flags(_: &Lua, names: Table) -> Result<bool> {
 
 fn flags(names: &Table) -> Option<Flags> {
     let name = |value: Result<Value>| Some(value.ok()?.as_string()?.as_bytes().to_vec());
-    Flags::parse(names.sequence_values().map(name).collect::<Option<Vec<_>>>()?)
+    // No flag has an empty name.
+    Flags::parse(names.sequence_values().map(|value| name(value).unwrap_or_default()))
 }
 
 /// The functions that an opened library has registered.

@@ -8,6 +8,9 @@ use mlua::{Table, Value};
 const ANY_DEPTH: u8 = u8::MAX;
 /// Tables that are nested more deeply count as anything.
 const DEPTH_MAX: u8 = 16;
+/// A field with a longer name is known only by its table's depth. Many tables can share one long name, whose copies no
+/// limit of the interpreter would count.
+const NAME_BYTES_MAX: usize = 64;
 
 /// What is known of a value. A *shared* value may be a table that outlives the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +73,9 @@ impl Tables {
             let shape = self.add_within(&value, levels)?;
             let depth = if key.is_table() { ANY_DEPTH } else { self.depth(shape).saturating_add(1) };
             summary.depth = summary.depth.max(depth);
-            if let Some(name) = key.as_string().filter(|_| shape != Shape::Private) {
+            if let Some(name) = key.as_string().filter(|_| shape != Shape::Private)
+                && name.as_bytes().len() <= NAME_BYTES_MAX
+            {
                 summary.fields.insert(name.as_bytes().to_vec(), shape);
             }
             Ok(())
@@ -93,7 +98,7 @@ impl Tables {
 
     /// The shape of a value in a table, under a name if that is known.
     pub(super) fn element(&self, table: Shape, name: Option<&[u8]>) -> Shape {
-        match (table, name, self.depth(table)) {
+        match (table, name.filter(|name| name.len() <= NAME_BYTES_MAX), self.depth(table)) {
             (Shape::Table(index), Some(name), _) => {
                 self.summaries[index as usize].fields.get(name).copied().unwrap_or(Shape::Private)
             }

@@ -77,6 +77,7 @@ fn no_call_leaves_a_trace_in_its_library() {
     const LIST: &str = "local T = {}";
     const NESTED: &str = "local T = {inner = {}}";
     const COUNTER: &str = "local function counter() local n = 0 return function() n = n + 1 return n end end";
+    let long = "n".repeat(100);
     for (top_level, body) in [
         ("local n = 0", "n = n + 1 return n"),
         ("local n = 0", "local function up() n = n + 1 end up() return n"),
@@ -124,6 +125,10 @@ fn no_call_leaves_a_trace_in_its_library() {
         ("local T = {{}}", "local t = unpack(T) t[#t + 1] = 1 return #t"),
         ("local T = {{}}", "local box = {unpack(T)} table.insert(box[1], 1) return #T[1]"),
         (NESTED, "table.insert(T.inner, 1) return #T.inner"),
+        (
+            &format!("local T = {{{long} = {{}}}}"),
+            &*format!("table.insert(T.{long}, 1) return #T.{long}"),
+        ),
         (NESTED, "local name = 'inner' table.insert(T[name], 1) return #T.inner"),
         (NESTED, "for _, t in next, T do t[#t + 1] = 1 end return #T.inner"),
         ("", "rawset(_G, 'n', (rawget(_G, 'n') or 0) + 1) return n"),
