@@ -35,7 +35,7 @@
 //! ranks. Deleting a group or a consumer cuts the range of those second rows, and the replicas remove the first ones with
 //! them. Backups and dumps hold these rows before the entries, and omit the second rows (`wire/src/layout/part.rs`).
 
-mod edit;
+pub(crate) mod edit;
 mod fetch;
 mod field_deadlines;
 mod garbage;

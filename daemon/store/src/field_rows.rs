@@ -8,7 +8,7 @@
 //! | [`BY_TIME`], the deadline, and the field's subkey | |
 
 use bytes::Bytes;
-use haystack_wire::message::data::Expiry;
+use haystack_wire::message::data::{Expiry, TTL_MAX_MS};
 use haystack_wire::message::rows::Index;
 
 use crate::layout::{CollectionId, RowKey, date_in, remaining_ms};
@@ -34,7 +34,8 @@ pub(super) fn deadline_key(id: CollectionId, subkey: &[u8]) -> RowKey {
     key
 }
 
-/// The expiry that the value of such a row amounts to at `time`.
+/// The expiry that the value of such a row amounts to at `time`. A read or a backup may measure from before the
+/// entry that set it, and a longer time to live could not be decoded.
 pub(super) fn remaining(row: &[u8], time: u64) -> Expiry {
-    Expiry::of(Some(remaining_ms(leading_number(row), time)), date_in(row))
+    Expiry::of(Some(remaining_ms(leading_number(row), time).min(TTL_MAX_MS)), date_in(row))
 }

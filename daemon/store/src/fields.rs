@@ -45,11 +45,23 @@ impl Fields<'_> {
         (first <= self.0.clock + TIMER_HORIZON).then_some(first)
     }
 
-    /// The keys of the hashes that have a deadline at or before `time`, earliest first.
-    pub fn due_hashes(self, time: u64) -> impl Iterator<Item = Bytes> {
-        let rows = self.0.table(Table::FieldSchedule).iter(None);
-        rows.take_while(move |row| leading_number(&row.key) <= time)
-            .map(|row| Bytes::copy_from_slice(Table::FieldSchedule.user_key(&row.key)))
+    /// The earliest deadline and the key of each hash that is due at `time`, in that order, starting with `from`.
+    pub fn due_hashes(self, from: &(u64, Bytes), time: u64) -> impl Iterator<Item = (u64, Bytes)> {
+        let rows = self.0.table(Table::FieldSchedule).iter_from(&schedule_key(from.0, &from.1));
+        rows.map(|row| {
+            (leading_number(&row.key), Bytes::copy_from_slice(Table::FieldSchedule.user_key(&row.key)))
+        })
+        .take_while(move |(deadline, _)| *deadline <= time)
+    }
+
+    /// Whether the key has a field that is due at `time`.
+    pub fn is_any_due(self, key: &[u8], time: u64) -> bool {
+        self.hash(key).and_then(|hash| hash.first_deadline).is_some_and(|first| first <= time)
+    }
+
+    /// Whether the key has fields, and all are due at `time`.
+    pub fn are_all_due(self, key: &[u8], time: u64) -> bool {
+        self.hash(key).is_some_and(|hash| self.count_due(hash.id, time) >= hash.head.names)
     }
 
     /// The key's hash, if it has deadlines.

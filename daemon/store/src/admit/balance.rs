@@ -62,10 +62,20 @@ impl Amount {
         Self { other_bytes: 0, rows: Size { records: collection.rows(), bytes: collection.head.bytes } }
     }
 
+    /// The row that schedules a hash, if it has deadlines.
+    fn of_schedule(key: &[u8], has_deadlines: bool) -> Self {
+        Self::of_bytes(if has_deadlines { record_bytes(key, &[0; size_of::<u64>()]) } else { 0 })
+    }
+
+    /// What a collection has apart from its head.
+    fn of_contents(key: &[u8], collection: &Collection) -> Self {
+        Self::of_rows(collection) + Self::of_schedule(key, collection.first_deadline.is_some())
+    }
+
     /// The most that an edit can add.
     pub(super) fn of_edit(key: &[u8], edit: &Edit) -> Self {
         let rows = edit.rows.iter().map(|row| Self::of_row(row.index, &row.subkey, row.value.as_deref()));
-        rows.fold(Self::of_head(key, &edit.metadata), Add::add)
+        rows.fold(Self::of_head(key, &edit.metadata) + Self::of_schedule(key, sets_deadline(edit)), Add::add)
     }
 
     /// The most that a blind write can add.
@@ -92,6 +102,11 @@ impl Amount {
     pub(super) const fn unpacked(self) -> u64 {
         self.other_bytes + self.rows.bytes + self.rows.records * ROW_OVERHEAD
     }
+}
+
+fn sets_deadline(edit: &Edit) -> bool {
+    edit.kind == Type::Hash
+        && edit.rows.iter().any(|row| row.index == Index::Deadlines && row.value.is_some())
 }
 
 impl Add for Amount {
@@ -131,7 +146,7 @@ impl Admitter<'_> {
     /// What deleting a key removes.
     pub(super) fn held_by(&self, key: &[u8]) -> Amount {
         match self.keys.collections().get(key) {
-            Some(old) => Amount::of_head(key, &old.head.metadata) + Amount::of_rows(&old),
+            Some(old) => Amount::of_head(key, &old.head.metadata) + Amount::of_contents(key, &old),
             None => Amount::of_bytes(bytes_of(key, self.keys.rows.records().get(key))),
         }
     }
@@ -164,12 +179,17 @@ impl Admitter<'_> {
             };
             Amount::of_row(index, subkey, rows.get(&key).map(|row| row.value))
         });
-        (added, replaced.fold(Amount::of_head(key, &old.head.metadata), Add::add))
+        let schedule = Amount::of_schedule(key, old.first_deadline.is_some() && sets_deadline(edit));
+        (added, replaced.fold(Amount::of_head(key, &old.head.metadata) + schedule, Add::add))
     }
 
     /// The rows that an edit takes from another key. Replacing that key does not free them.
     pub(super) fn moved_by(&self, edit: &Edit) -> Amount {
         let Some(source) = edit.base.source() else { return Amount::default() };
-        self.keys.collections().get(source).as_ref().map(Amount::of_rows).unwrap_or_default()
+        self.keys
+            .collections()
+            .get(source)
+            .map(|moved| Amount::of_contents(source, &moved))
+            .unwrap_or_default()
     }
 }

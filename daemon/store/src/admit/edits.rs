@@ -16,6 +16,11 @@ fn edits(ops: &[Op]) -> impl Iterator<Item = (&Bytes, &Edit)> + Clone {
         .filter_map(|op| if let Action::Edit(edit) = &op.action { Some((&op.key, &**edit)) } else { None })
 }
 
+/// Whether the edit's type has the indexes of all its rows.
+pub(super) fn has_valid_indexes(edit: &Edit) -> bool {
+    edit.rows.iter().all(|row| edit.kind.indexes().contains(&row.index))
+}
+
 /// Whether each edit is the only write to its key, and each move has a source of its own that the operations replace.
 fn is_well_formed(ops: &[Op]) -> bool {
     if let [op] = ops {
@@ -65,6 +70,9 @@ impl Admitter<'_> {
         for ops in [&transaction.then, &transaction.otherwise] {
             let rows: usize = ops.iter().map(|op| op.action.edited_rows()).sum();
             if rows > EDITED_ROWS_MAX || !is_well_formed(ops) || !are_patches_alone(ops) {
+                return Err(Refusal::Malformed);
+            }
+            if !edits(ops).all(|(_, edit)| has_valid_indexes(edit)) {
                 return Err(Refusal::Malformed);
             }
             let values = edits(ops).flat_map(|(_, edit)| &edit.rows).filter_map(|row| row.value.as_ref());

@@ -16,9 +16,10 @@ use haystack_wire::message::large::{
     FIRST_PLAIN_PART, LARGE_ROW_LIMIT, LARGE_SEQ, LargeCall, LargeReply, Part, Piece, STAGED_BYTES_MAX,
     STAGED_WORK_MAX, Step, Target,
 };
-use haystack_wire::message::rows::Base;
+use haystack_wire::message::rows::{Base, Index};
 use haystack_wire::slot::slot_of;
 
+use super::edits::has_valid_indexes;
 use super::{Admitted, Admitter, check_len, record_bytes};
 use crate::limits::{RECORD_OVERHEAD, REPLY_OVERHEAD};
 use crate::pending::{Admission, Pending};
@@ -44,13 +45,13 @@ fn is_well_formed(Part { number, pieces }: &Part) -> bool {
     let Some(slot) = pieces.first().map(|piece| slot_of(&piece.key)) else { return false };
     pieces.iter().all(|Piece { key, step, is_last, .. }| {
         let is_valid = match step {
-            Step::Change(Change::Edit(edit)) => edit.base.source().is_none(),
+            Step::Change(Change::Edit(edit)) => edit.base.source().is_none() && has_valid_indexes(edit),
             Step::Change(Change::Patch(_)) => false,
             Step::Keep | Step::Change(_) => *is_last,
             Step::Fragment { len, bytes, target } => {
                 bytes.len() <= *len as usize && !(*is_last && matches!(target, Target::Row { .. }))
             }
-            Step::Cut(_) => !is_last,
+            Step::Cut(cut) => !is_last && cut.index != Index::Deadlines,
             Step::Move(source) => !is_last && source != key && *number < FIRST_PLAIN_PART,
         };
         is_valid && slot_of(key) == slot && (pieces.len() == 1 || !step.is_alone())

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use haystack_instrument::mutation::mutate;
-use haystack_wire::layout::hash;
 use haystack_wire::message::data::Change;
 use haystack_wire::message::rows::{Base, Edit, Head, Index, RowState, Type};
 use haystack_wire::slot::slot_of;
@@ -20,9 +19,23 @@ use crate::tables::Table;
 /// An edit frees this many times as much garbage as it adds rows, so that freeing always keeps up.
 const FREED_PER_ADDED: u64 = 2;
 
+/// How an edit gives the deadlines of fields.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// As clients see them.
+    Visible,
+    /// As they are stored. The caller moves all rows of a collection, and reschedules their target.
+    Stored,
+}
+
 impl Editor {
     /// Applies an edit to the key's head and rows. [`Self::move_collections`] must have run for the transaction.
     pub(crate) fn edit(&mut self, rows: &mut Rows, key: &[u8], edit: &Edit) {
+        self.edit_as(rows, key, edit, Form::Visible);
+    }
+
+    /// Like [`Self::edit`], for rows in either form.
+    pub(crate) fn edit_as(&mut self, rows: &mut Rows, key: &[u8], edit: &Edit, form: Form) {
         let kept =
             Collections(rows).get(key).filter(|old| edit.base != Base::Empty && old.head.kind == edit.kind);
         let mut collection = kept.unwrap_or_else(|| {
@@ -41,15 +54,11 @@ impl Editor {
                 Collections(rows).prefetch_rows(&keys);
             }
             for (key, row) in keys.iter().zip(batch) {
-                if row.index != Index::Deadlines {
+                if form == Form::Stored || !has_deadlines && row.index != Index::Deadlines {
                     Self::edit_row(rows, &mut collection.head, key, row);
-                } else if edit.kind == Type::Hash {
-                    self.set_deadline(
-                        rows,
-                        &mut collection,
-                        &row.subkey,
-                        hash::expiry_of(row.value.as_deref()),
-                    );
+                } else if has_deadlines || edit.kind == Type::Hash && collection.head.order == 0 {
+                    // An earlier release may have stored other rows in the second index, which would pass for deadlines.
+                    self.edit_field(rows, &mut collection, key, row);
                     has_deadlines = true;
                 }
             }

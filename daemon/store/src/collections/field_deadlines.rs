@@ -1,6 +1,7 @@
 //! Changes the rows that hold the deadlines of a hash's [fields](crate::fields).
 
 use bytes::Bytes;
+use haystack_wire::layout::hash::expiry_of;
 use haystack_wire::message::data::Expiry;
 use haystack_wire::message::rows::{Index, RowState};
 
@@ -10,6 +11,7 @@ use crate::field_rows::{by_field, by_time};
 use crate::fields::{Fields, set_scheduled};
 use crate::layout::Collection;
 use crate::rows::Rows;
+use crate::tables::Table;
 
 impl Editor {
     fn set_row(rows: &mut Rows, hash: &mut Collection, index: Index, subkey: Bytes, value: Option<Bytes>) {
@@ -17,15 +19,24 @@ impl Editor {
         Self::edit_row(rows, &mut hash.head, &key, &RowState { index, subkey, value });
     }
 
-    /// Sets or removes the deadline of a field. The caller must [reschedule](Self::reschedule) the hash.
+    /// Changes a row, whose key is `key`, in a hash with deadlines. Every deadline keeps a field, since expiry compares their
+    /// numbers to find that all fields are due. The caller must [reschedule](Self::reschedule) the hash.
     #[inline(never)]
-    pub(super) fn set_deadline(
-        &mut self,
-        rows: &mut Rows,
-        hash: &mut Collection,
-        subkey: &[u8],
-        expiry: Expiry,
-    ) {
+    pub(super) fn edit_field(&mut self, rows: &mut Rows, hash: &mut Collection, key: &[u8], row: &RowState) {
+        let RowState { index, subkey, value } = row;
+        if *index == Index::Names {
+            Self::edit_row(rows, &mut hash.head, key, row);
+            if value.is_none() {
+                self.set_deadline(rows, hash, subkey, Expiry::Never);
+            }
+        } else if *index == Index::Deadlines
+            && rows.row(Table::Rows, &hash.id.row_key(Index::Names, subkey)).is_some()
+        {
+            self.set_deadline(rows, hash, subkey, expiry_of(value.as_deref()));
+        }
+    }
+
+    fn set_deadline(&mut self, rows: &mut Rows, hash: &mut Collection, subkey: &[u8], expiry: Expiry) {
         let old = Fields(rows).deadline(hash.id, subkey);
         let new = Deadlines(rows).of(expiry);
         let value = new.map(|deadline| Bytes::copy_from_slice(&deadline_row(deadline, expiry.date())));

@@ -27,7 +27,7 @@ impl Keyspace {
     /// An upper bound on the memory of the discarded rows. It is 0 if there are none.
     pub fn discarded_bytes_max(&self) -> u64 {
         if self.is_flushing() {
-            self.record_bytes() + self.rows.memory_of_tables([Table::Schedule])
+            self.record_bytes() + self.rows.memory_of_tables([Table::Schedule, Table::FieldSchedule])
         } else if self.collections().garbage() > 0 {
             self.rows.memory_of_tables([Table::Rows, Table::Garbage])
         } else {

@@ -78,7 +78,7 @@ impl Keyspace {
 
     /// Estimates the memory of the flushed keys, as if all keys were equally large.
     pub(crate) fn flushed_bytes(&self) -> u64 {
-        let all = self.record_bytes() + self.rows.memory_of_tables([Table::Schedule]);
+        let all = self.record_bytes() + self.rows.memory_of_tables([Table::Schedule, Table::FieldSchedule]);
         all / self.rows.records().len().max(1) * self.rows.tombstones.keys()
     }
 

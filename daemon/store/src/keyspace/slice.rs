@@ -12,6 +12,7 @@ use haystack_wire::slot::slot_of;
 
 use super::Keyspace;
 use crate::collections::Editor;
+use crate::collections::edit::Form;
 use crate::large::{Staged, keep_joined, take_joined};
 use crate::layout::{Collection, CollectionId, holder};
 use crate::tables::Table;
@@ -235,6 +236,7 @@ impl Slice<'_> {
                     key,
                     collection,
                     vec![RowState { index: *index, subkey: subkey.clone(), value: Some(value) }],
+                    Form::Visible,
                 );
             }
             _ => {}
@@ -245,10 +247,10 @@ impl Slice<'_> {
         self.keys.collections().get(key).filter(|_| self.may_change(key))
     }
 
-    fn edit(&mut self, key: &[u8], Collection { head, .. }: Collection, rows: Vec<RowState>) {
+    fn edit(&mut self, key: &[u8], Collection { head, .. }: Collection, rows: Vec<RowState>, form: Form) {
         let edit =
             Edit { kind: head.kind, base: Base::Own, metadata: head.metadata, expiry: Expiry::Keep, rows };
-        self.keys.editor.edit(&mut self.keys.rows, key, &edit);
+        self.keys.editor.edit_as(&mut self.keys.rows, key, &edit, form);
     }
 
     /// As many of a collection's first rows as the budget allows to move. Also returns whether those were all.
@@ -270,6 +272,10 @@ impl Slice<'_> {
 
     /// Returns whether the range is empty now. Removing its first rows is all the progress that needs recording.
     fn cut(&mut self, key: &[u8], mut collection: Collection, Cut { index, first, last }: &Cut) -> bool {
+        // A cut would part fields from their deadlines. Admission cannot tell what the key will hold by now.
+        if collection.first_deadline.is_some() {
+            return true;
+        }
         let Collection { id, head, .. } = &mut collection;
         let has_companions = head.kind == Type::SortedSet || *index == Index::Names;
         let work = 1 + usize::from(has_companions);
@@ -302,7 +308,7 @@ impl Slice<'_> {
         self.keys.rows.set_row(Table::Heads, key, Some(&collection.encode()));
         if !companions.is_empty() {
             let removal = |subkey| RowState { index: Index::Names, subkey, value: None };
-            self.edit(key, collection, companions.into_iter().map(removal).collect());
+            self.edit(key, collection, companions.into_iter().map(removal).collect(), Form::Visible);
         }
         is_done
     }
@@ -359,8 +365,8 @@ impl Slice<'_> {
             found.iter().map(state).collect()
         };
         let has_deadlines = from.first_deadline.is_some();
-        self.edit(source, from, states(false));
-        self.edit(key, to, states(true));
+        self.edit(source, from, states(false), Form::Stored);
+        self.edit(key, to, states(true), Form::Stored);
         // The rows of the deadlines have moved as they are stored, so the edit has not recognized them.
         if has_deadlines && let Some(mut hash) = self.collection(key) {
             Editor::reschedule(&mut self.keys.rows, key, &mut hash);

@@ -68,7 +68,8 @@ impl Rows {
         if tally.is_complete() || !tally.has_candidates {
             return self.memory_of(evictable);
         }
-        let whole = self.memory_of_keys() + self.memory_of_tables([Table::Rows, Table::Schedule]);
+        let whole = self.memory_of_keys()
+            + self.memory_of_tables([Table::Rows, Table::Schedule, Table::FieldSchedule]);
         self.memory_of(evictable) + whole.saturating_sub(self.memory_of(all))
     }
 

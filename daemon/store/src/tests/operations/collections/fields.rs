@@ -1,19 +1,20 @@
 //! The deadlines of hash fields.
 
 use haystack_wire::layout::hash::deadline_value;
-use haystack_wire::message::data::{Date, DueFields, EXPIRED_FIELDS_MAX};
+use haystack_wire::message::data::{Date, DueFields, EXPIRED_FIELDS_MAX, TTL_MAX_MS};
 
 use super::*;
 
 const START: u64 = SECOND;
 const DUE: u64 = START + SECOND;
+const FROM_START: (u64, Bytes) = (0, Bytes::new());
 
 fn subkey(number: u32) -> Bytes {
     number.to_be_bytes().to_vec().into()
 }
 
 /// Sets the hash's fields with these numbers.
-fn set_fields(numbers: Range<u32>, expiry: Expiry) -> Action {
+pub(super) fn set_fields(numbers: Range<u32>, expiry: Expiry) -> Action {
     let rows = [(Index::Names, Some(bytes("value"))), (Index::Deadlines, deadline_value(expiry))];
     let rows = rows.into_iter().flat_map(|(index, value)| {
         numbers.clone().map(move |number| RowState { index, subkey: subkey(number), value: value.clone() })
@@ -28,7 +29,7 @@ fn set_fields(numbers: Range<u32>, expiry: Expiry) -> Action {
 }
 
 /// A hash with one field that stays, and `count` fields that expire at [`DUE`].
-fn with_hash(count: u32) -> Log {
+pub(super) fn with_hash(count: u32) -> Log {
     let mut log = Log::new();
     log.run(START, &A, set_fields(0..count, Expiry::After(1000)));
     log.run(START, &A, set_fields(count..count + 1, Expiry::Never));
@@ -80,7 +81,7 @@ fn a_participant_sets_and_moves_deadlines() {
     let Action::Edit(mut edit) = set_fields(0..0, Expiry::Never) else { unreachable!() };
     edit.base = Base::Moved(A);
     log.transact(START, all([(A, Action::Delete), (B, Action::Edit(edit))]), true);
-    assert_eq!(Vec::from_iter(log.store.fields().due_hashes(DUE)), [B]);
+    assert_eq!(Vec::from_iter(log.store.fields().due_hashes(&FROM_START, DUE)), [(DUE, B)]);
     assert_eq!([DUE, DUE + SECOND].map(|time| expire(&mut log, time, B)), [Some(2), Some(1)]);
 }
 
@@ -112,7 +113,7 @@ fn a_split_schedules_each_hash_in_its_own_half() {
     let store = log.store.divide(LogIndex(log.next - 1), Slot(8192), GroupId(9)).unwrap();
     let mut removed = 0;
     for mut half in [Log { store, next: log.next }, log] {
-        let due = Vec::from_iter(half.store.fields().due_hashes(DUE));
+        let due = Vec::from_iter(half.store.fields().due_hashes(&FROM_START, DUE).map(|(_, key)| key));
         assert!(!due.is_empty() && due.len() as u64 == half.store.collections().count());
         removed += due.into_iter().filter(|key| expire(&mut half, DUE, key.clone()).is_none()).count();
     }
@@ -146,4 +147,54 @@ fn a_hash_whose_deadlines_are_removed_has_the_rows_and_the_format_of_one_that_ne
         (contents[0], log.store.collections().row_count())
     });
     assert_eq!(states, [(4, 10); 2]);
+}
+
+/// Sets or removes one row of a hash.
+pub(super) fn set_row(index: Index, number: u32, value: Option<Bytes>) -> Action {
+    let Action::Edit(mut edit) = set_fields(0..0, Expiry::Never) else { unreachable!() };
+    edit.rows.push(RowState { index, subkey: subkey(number), value });
+    Action::Edit(edit)
+}
+
+#[test]
+fn a_deadline_without_a_field_never_deletes_the_other_fields() {
+    let removal = set_row(Index::Names, 1, None);
+    let orphan = set_row(Index::Deadlines, 9, deadline_value(Expiry::After(1000)));
+    for action in [removal, orphan] {
+        let mut log = with_hash(2);
+        log.run(START, &A, action);
+        assert_eq!(expire(&mut log, DUE, A), Some(1));
+    }
+}
+
+#[test]
+fn other_rows_never_share_an_index_with_deadlines() {
+    let other = set_row(Index::Order, 7, Some(bytes("other")));
+    let mut log = with_hash(2);
+    assert_eq!(log.refusal_of(all([(A, other.clone())]), Vec::new()), Some(Refusal::Malformed));
+    log.run(START, &A, other.clone());
+    assert_eq!(log.store.collections().row_count(), 3 + 4);
+    // An earlier release has admitted this.
+    log.run(START, &B, other);
+    log.run(START, &B, set_fields(0..2, Expiry::After(1000)));
+    assert_eq!(log.list_len(B), Some(1));
+}
+
+#[test]
+fn no_time_to_live_is_reported_beyond_the_longest() {
+    let row = (START + 1000 * TTL_MAX_MS).to_be_bytes();
+    assert_eq!(field_rows::remaining(&row, 0), Expiry::After(TTL_MAX_MS));
+}
+
+#[test]
+fn admission_charges_a_first_deadline_for_its_row_in_the_schedule() {
+    let log = Log::new();
+    let growth = |key: &Bytes, expiry| {
+        let call = log.execute(all([(key.clone(), set_fields(0..1, expiry))]), Vec::new());
+        let verdict = log.store.admit(&encode_whole(&call), &mut Pending::default());
+        let Ok(Admitted::Append(admission)) = verdict else { panic!("{verdict:?}") };
+        admission.growth
+    };
+    let key = Bytes::from([&A[..], &[b'x'; 500]].concat());
+    assert!(growth(&key, Expiry::After(1000)) > growth(&key, Expiry::Never) + 500);
 }

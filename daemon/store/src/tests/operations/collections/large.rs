@@ -371,3 +371,18 @@ fn admission_refuses_invalid_parts_long_values_and_too_many_open_commits() {
         Err(Refusal::Overloaded)
     );
 }
+
+#[test]
+fn a_large_commit_cannot_part_fields_from_their_deadlines() {
+    let mut log = fields::with_hash(3);
+    let commit = log.open_commit();
+    let other = editing(&A, fields::set_row(Index::Order, 7, Some(bytes("other"))), true);
+    assert_matches!(log.admit_large(&stage(commit, 0, &[other])), Err(Refusal::Malformed));
+    for index in Index::ALL {
+        log = fields::with_hash(3);
+        let cut = Step::Cut(Cut { index, first: Bytes::new(), last: vec![u8::MAX].into() });
+        let last = editing(&A, fields::set_fields(0..0, Expiry::Never), true);
+        log.commit_large(&[piece(&A, cut, false), last], 100);
+        assert_eq!(log.store.collections().head(&A).map(|head| (head.names, head.order)), Some((4, 3)));
+    }
+}
