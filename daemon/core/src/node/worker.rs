@@ -63,7 +63,9 @@ use slog::Logger;
 use crate::config::Config;
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine};
 use crate::faults::Injector;
-use crate::group::{Group, Handled, Headroom, Heard, Out, ReplyTo, Sink, is_opening, with_owner};
+use crate::group::{
+    Group, Handled, Headroom, Heard, Out, ReplyTo, Sink, exceeds_level, is_opening, with_owner,
+};
 use crate::stats::Stats;
 use crate::storage::Journal;
 use allowances::Allowances;
@@ -202,6 +204,13 @@ impl Worker {
             && matches!(decode_whole(query, "query"), Ok(Query::Census { .. }))
         {
             return self.refuse(to, request, Refusal::Malformed);
+        }
+        // The client may have learned of a new level before this node, so it should try again.
+        if kind == Some(Kind::Call)
+            && let RequestBody::Command(call) = &request.body
+            && exceeds_level(call, self.mode.level)
+        {
+            return self.refuse(to, request, Refusal::NotReady);
         }
         let opening;
         let mut request = request;
