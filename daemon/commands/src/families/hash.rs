@@ -6,13 +6,13 @@ use bytes::Bytes;
 use haystack_wire::layout::hash::{self, Field};
 use haystack_wire::layout::names;
 use haystack_wire::message::data::parse_number;
-use haystack_wire::message::rows::{Index, Row, Type};
+use haystack_wire::message::rows::{Index, Row, Select, Type};
 
 use super::{arguments, cursor, ranks};
-use crate::buffer::{Collection, WriteBuffer};
+use crate::buffer::{Collection, Need, WriteBuffer};
 use crate::event_classes::HASH;
 use crate::family::Access::{Read, ReadWrite, Write};
-use crate::family::Prefetch::{Head, Names, Preview};
+use crate::family::Prefetch::{Names, Preview, Rows};
 use crate::family::{Definition, Request, command};
 use crate::float::Float;
 use crate::protocol::{OK, Reply, wrong_arity};
@@ -30,7 +30,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("hincrby", 4, Write, Names(2), hincrby).notifies(HASH, "hincrby"),
     command("hincrbyfloat", 4, Write, Names(2), hincrbyfloat).notifies(HASH, "hincrbyfloat"),
     command("hkeys", 2, Read, Preview, hkeys),
-    command("hlen", 2, Read, Head, |request, buffer| ranks::len(request, buffer, Type::Hash)),
+    command("hlen", 2, Read, Rows(select_count), |request, buffer| ranks::len(request, buffer, Type::Hash)),
     command("hmget", -3, Read, Names(1), hmget),
     command("hmset", -4, Write, Names(2), |request, buffer| hset(request, buffer).map(|_| OK))
         .notifies(HASH, "hset"),
@@ -41,6 +41,11 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("hstrlen", 3, Read, Names(1), hstrlen),
     command("hvals", 2, Read, Preview, hvals),
 ];
+
+/// The head has the count. But a leader may leave expired fields in it, if a read selects only other fields by name.
+fn select_count(_: &[Bytes], need: &mut Need) {
+    need.select(Select::Rank { index: Index::Names, subkey: Bytes::new() }, 0);
+}
 
 pub(super) fn open<'a>(request: &Request, buffer: &'a mut WriteBuffer) -> Result<Collection<'a>, Reply> {
     buffer.collection(request.key(1), Type::Hash)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::{Outcome, Refusal};
-use haystack_wire::message::data::EXPIRED_FIELDS_MAX;
+use haystack_wire::time::earliest;
 
 use super::Machine;
 use super::context::Context;
@@ -58,6 +58,8 @@ pub(super) struct Blocked {
     fetches: Fetches,
     /// The log index after the last entry that removes fields for these reads.
     expiry_end: LogIndex,
+    /// When the first of these reads stops waiting for that, even if no entry is applied.
+    patience_end: Option<Instant>,
 }
 
 impl Blocked {
@@ -65,9 +67,21 @@ impl Blocked {
         self.reads.is_empty()
     }
 
-    /// When the budget for rows is renewed, if reads may be waiting for that.
+    /// When the budget for rows is renewed or a wait for due fields ends, if reads may be waiting for that.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        (!self.is_empty() && self.fetches.is_busy()).then_some(self.fetches.period_end)
+        if self.is_empty() {
+            return None;
+        }
+        earliest([self.fetches.is_busy().then_some(self.fetches.period_end), self.patience_end])
+    }
+
+    /// Whether a read that was first tried at `time` may still wait for due fields. If so, it is checked again in time.
+    fn may_await_fields(&mut self, cx: &Context<'_>, time: u64) -> bool {
+        let end = cx.clock.instant_of(time + FIELDS_WAIT_MAX);
+        if cx.now < end {
+            self.patience_end = earliest([self.patience_end, Some(end)]);
+        }
+        cx.now < end
     }
 
     pub(super) fn remove(&mut self, ticket: Ticket) -> Option<BlockedRead> {
@@ -112,7 +126,11 @@ impl Blocked {
     #[inline]
     pub(super) fn unblock(&mut self, cx: &mut Context<'_>, waiting: &mut Waiting) {
         let is_renewed = self.fetches.renew(cx.now);
-        if !self.is_empty() && (is_renewed || self.checked != cx.replica.broadcast.applied()) {
+        if !self.is_empty()
+            && (is_renewed
+                || self.checked != cx.replica.broadcast.applied()
+                || self.patience_end.is_some_and(|end| end <= cx.now))
+        {
             self.check_reads(cx, waiting);
         }
     }
@@ -120,14 +138,18 @@ impl Blocked {
     #[inline(never)]
     fn check_reads(&mut self, cx: &mut Context<'_>, waiting: &mut Waiting) {
         self.checked = cx.replica.broadcast.applied();
+        self.patience_end = None;
         // A read that is blocked again gets a new ticket, which this pass does not visit.
         for ticket in Vec::from_iter(self.reads.keys().copied()) {
             let Some(store) = cx.replica.store() else { return };
+            let time = self.reads[&ticket].time;
             let is_blocked = match &self.reads[&ticket].obstacle {
                 Some(Obstacle::Lock(key)) => store.locks().is_locked(key),
                 Some(Obstacle::EarlierLock(key, end)) => store.locks().is_locked_before(key, *end),
                 Some(Obstacle::Clock(time)) => store.clock() < *time,
-                Some(Obstacle::Fields(_)) => self.checked < self.expiry_end,
+                Some(Obstacle::Fields(_)) => {
+                    self.checked < self.expiry_end && self.may_await_fields(cx, time)
+                }
                 None => self.fetches.is_busy(),
             };
             if !is_blocked
@@ -151,7 +173,7 @@ impl Blocked {
             _ => None,
         });
         let mut batch = Batch::default();
-        obstacles.flatten().all(|due| batch.add(due, EXPIRED_FIELDS_MAX));
+        obstacles.flatten().all(|due| batch.add(due));
         // If the log is full, the next entry to be applied leads here again.
         self.expiry_end = batch.propose(cx.now, cx.clock, cx.replica).unwrap_or(self.expiry_end);
     }
@@ -188,11 +210,11 @@ impl Blocked {
         if let Ok(store) = store
             && store.fields().next_due().is_some_and(|due| due <= time)
             && turn != Turn::Taken
-            && cx.clock.time(cx.now, cx.replica) < time + FIELDS_WAIT_MAX
-            && let hashes = awaited(store, target, time, turn)
+            && let hashes = awaited(store, target, time)
             && !hashes.is_empty()
+            && self.may_await_fields(cx, time)
         {
-            self.block(cx, waiting, read, (time, Turn::Free), Some(Obstacle::Fields(hashes)));
+            self.block(cx, waiting, read, (time, turn), Some(Obstacle::Fields(hashes)));
             return true;
         }
         let at = cx.replica.broadcast.applied();

@@ -23,7 +23,7 @@ use haystack_wire::message::flush::covers;
 
 use super::blocked::Blocked;
 use super::context::Context;
-use super::expirer::Turn;
+use super::expirer::{Expirer, Turn};
 use super::reads::{Read, Reads, Target};
 use super::waiting::Waiting;
 use super::{Machine, Out, ReplyTo};
@@ -334,7 +334,13 @@ impl Latches {
     }
 
     /// Serves the requests whose keys have become free, and refuses the attempts that have waited too long.
-    pub(super) fn advance(&mut self, cx: &mut Context<'_>, blocked: &mut Blocked, waiting: &mut Waiting) {
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut Context<'_>,
+        blocked: &mut Blocked,
+        waiting: &mut Waiting,
+        expirer: &mut Expirer,
+    ) {
         let applied = cx.replica.broadcast.applied();
         if self.checked == Some(applied) && self.deadline.is_none_or(|at| cx.now < at) {
             return;
@@ -344,7 +350,7 @@ impl Latches {
         self.review_reservations(cx, applied);
         self.review_scopes(cx);
         self.resume_commands(cx);
-        self.grant_latches(cx, blocked, waiting);
+        self.grant_latches(cx, blocked, waiting, expirer);
         for place in self.places.values_mut() {
             if place.attempt_deadline().is_some_and(|at| at <= cx.now)
                 && let Some(attempt) = place.detach(cx.now)
@@ -441,14 +447,23 @@ impl Latches {
         self.places.values_mut().for_each(|place| place.update_reservation(cx.now, &mut self.reservations));
     }
 
-    fn grant_latches(&mut self, cx: &mut Context<'_>, blocked: &mut Blocked, waiting: &mut Waiting) {
+    fn grant_latches(
+        &mut self,
+        cx: &mut Context<'_>,
+        blocked: &mut Blocked,
+        waiting: &mut Waiting,
+        expirer: &mut Expirer,
+    ) {
         let applied = cx.replica.broadcast.applied();
         for place in self.places.values_mut().filter(|place| matches!(place.writer.id, WriterId::Latch(_))) {
-            let Machine::Data(store) = &mut cx.replica.machine else { return };
+            let Some(store) = cx.replica.store() else { return };
             if place.state == State::Waiting && !place.is_blocked(store, &self.reservations) {
+                // The latch drains these entries too, so its holder reads the versions that they leave.
+                expirer.hand_over(cx, &place.writer.keys, 0);
                 place.state = State::Draining { end: cx.replica.broadcast.len() };
                 mutate!(cx.replica, ScopeUndrained if !place.writer.scopes.is_empty() => place.state = State::Draining { end: applied });
             }
+            let Machine::Data(store) = &mut cx.replica.machine else { return };
             if place.is_confirmed && matches!(place.state, State::Draining { end } if end <= applied) {
                 // The drained entries may include a `Prepare` that had no place, such as one from an earlier leader.
                 if place.is_blocked(store, &self.reservations) {
@@ -459,7 +474,7 @@ impl Latches {
                         place.grant(cx.now, hold);
                         let time = cx.clock.time(cx.now, cx.replica);
                         let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
-                        blocked.serve_read(cx, waiting, read, time, Turn::Granted);
+                        blocked.serve_read(cx, waiting, read, time, Turn::Free);
                     } else {
                         place.grant(cx.now, Hold::Renewable);
                         place.granted_at = Some(applied);

@@ -26,7 +26,7 @@ use haystack_wire::time::earliest;
 use super::blocked::Blocked;
 use super::context::Context;
 use super::evictor::idle_time;
-use super::expirer::Expirer;
+use super::expirer::{Expirer, OVERDUE};
 use super::guards::Guards;
 use super::latches::{Attempt, Latches, Work, Writer, resubmit};
 use super::lock_queues::LockQueues;
@@ -461,6 +461,12 @@ impl Requests {
                 }
                 let attempt = Attempt { reply_to, id, work: Work::Command(request.clone()) };
                 return latches.enqueue(cx, writer, attempt, true);
+            } else if options.latch.is_none()
+                && Call::is_prepare(command)
+                && matches!(verdict, Ok(Admitted::Append(_)))
+            {
+                // If the transaction has read such a hash, it fails. Its next attempt has a latch, and is spared.
+                self.expirer.hand_over(cx, &writer.keys, OVERDUE);
             }
         } else if let Ok(Call::Finish { id, updates, .. }) = decode_whole(command, "call") {
             latches.handle_finish(cx, id, !updates.is_empty());
@@ -749,7 +755,7 @@ impl Requests {
         self.blocked.unblock(cx, &mut self.waiting);
         self.guards.take_if(|guards| guards.end <= cx.replica.broadcast.applied());
         if let Some(latches) = &mut self.latches {
-            latches.advance(cx, &mut self.blocked, &mut self.waiting);
+            latches.advance(cx, &mut self.blocked, &mut self.waiting, &mut self.expirer);
             self.latches.take_if(|latches| latches.is_idle());
         }
         !self.blocked.is_empty()

@@ -34,7 +34,7 @@ pub(super) enum WriterId {
 #[derive(Debug)]
 pub(in crate::group) struct Writer {
     pub(super) id: WriterId,
-    pub(super) keys: SmallVec<Bytes, 1>,
+    pub(in crate::group) keys: SmallVec<Bytes, 1>,
     pub(super) scopes: Vec<Scope>,
 }
 

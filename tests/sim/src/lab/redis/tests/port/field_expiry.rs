@@ -1,6 +1,7 @@
 //! The expiry of hash fields. The reference log checks every removal, and each replica's schedule.
 
 use haystack_wire::message::data::EXPIRED_FIELDS_MAX;
+use haystack_wire::slot::slot_of;
 
 use super::*;
 use crate::scenario::{MILLIS, SECONDS};
@@ -31,6 +32,8 @@ fn a_field_is_seen_until_its_deadline_and_not_after_it() {
         ("HLEN h", ":2", ":1"),
         ("HKEYS h", "*2 $1 b $1 a", "*1 $1 b"),
         ("EXISTS whole", ":1", ":0"),
+        ("MULTI; HEXISTS h b; HLEN h; EXEC", "*2 :1 :2", "*2 :1 :1"),
+        ("MULTI; HEXISTS whole b; EXISTS whole; EXEC", "*2 :0 :1", "*2 :0 :0"),
     ] {
         // An earlier expiry makes the leader pause, so only the read itself can remove these fields in time.
         check(redis, "DEL h; HSET h b 2; HSETEX early PX 97 FIELDS 1 a 1", ":1");
@@ -219,4 +222,85 @@ fn a_mass_expiry_in_one_hash_delays_no_client() {
 #[ignore = "tests/run simulations"]
 fn a_mass_expiry_in_many_hashes_delays_no_client() {
     check_mass_expiry(&Vec::from_iter((0..300).map(|at| format!("h{at}"))), 40);
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn removal_keeps_pace_with_writers() {
+    const FIELDS: usize = 2000;
+    for writers in [1, 3] {
+        let store = Settings { partitions: 1, is_durable: false, ..Settings::default() }.start();
+        check(&mut store.raw(0), "HSET h kept 0", ":1");
+        let written = std::cell::Cell::new(0);
+        store.concurrently(writers, async |daemon| {
+            let mut redis = store.raw(daemon);
+            for round in 0..45 / writers {
+                let pairs = String::from_iter((0..FIELDS).map(|at| format!(" {daemon}.{round}.{at} 1")));
+                let line = format!("HSETEX h PX 1 FIELDS {FIELDS}{pairs}");
+                assert_eq!(call(&mut redis, &Vec::from_iter(line.split(' '))).await.line, ":1");
+                written.set(written.get() + FIELDS as u64);
+                let left = written.get().saturating_sub(expired_fields(&store));
+                assert!(left < 40_000, "{writers} writers have left {left} of {} fields", written.get());
+            }
+        });
+    }
+}
+
+#[test]
+fn a_hash_that_is_always_locked_loses_its_fields() {
+    const WRITERS: usize = 6;
+    let store = Settings { is_durable: false, ..Settings::default() }.start();
+    let mut keys = TAGS;
+    // The primary partition has the highest slot.
+    keys.sort_by_key(|key| slot_of(key.as_bytes()));
+    let [hash, .., other] = keys;
+    check(&mut store.raw(0), &format!("HSET {hash} b 1; HSETEX {hash} PX 50 FIELDS 1 a 1"), ":1");
+    let end = store.now() + 300 * MILLIS;
+    store.concurrently(WRITERS, async |writer| {
+        let mut redis = store.raw(writer % 3);
+        while store.now() < end {
+            for words in [&["MULTI"][..], &["EXPIRE", hash, "100"], &["SET", other, "1"]] {
+                call(&mut redis, words).await;
+            }
+            assert_eq!(call(&mut redis, &["EXEC"]).await.line, "*2");
+        }
+        assert_eq!(expired_fields(&store), 1);
+    });
+}
+
+#[test]
+fn a_mass_expiry_in_one_hash_does_not_hold_up_another() {
+    let store = Settings::single(1).start();
+    let redis = &mut store.raw(0);
+    check(redis, "HSET large kept 0", ":1");
+    let due = store.now() + SECONDS;
+    for first in [0, 2000] {
+        set_fields(redis, "large", (due - store.now()) / MILLIS, first..first + 2000);
+    }
+    set_fields(redis, "small", (due - store.now()) / MILLIS + 20, 0..1);
+    store.until("the small hash to expire unread", || {
+        store.inspect(|world| world.stores().all(|it| it.collections().head(b"small").is_none()))
+    });
+    assert!((2..4000).contains(&expired_fields(&store)), "{}", expired_fields(&store));
+}
+
+#[test]
+fn watch_succeeds_on_a_hash_whose_fields_expire_steadily() {
+    let store = Settings { is_durable: false, ..Settings::single(1) }.start();
+    let redis = &mut store.raw(0);
+    check(redis, "HSET h kept 0", ":1");
+    let start = store.now() + SECONDS;
+    for at in 0..200 {
+        set_fields(redis, "h", (start - store.now()) / MILLIS + 3 * at as u64, at..at + 1);
+    }
+    store.pass(start - store.now());
+    let has_committed = |_: &u32| {
+        check(redis, "WATCH h", "+OK");
+        store.pass(12 * MILLIS);
+        check(redis, "HGET h kept", "$1 0");
+        check(redis, "MULTI; HSET h kept 0", "+QUEUED");
+        ask(redis, "EXEC") != "*-1"
+    };
+    let commits = (0..30).filter(has_committed).count();
+    assert!(commits >= 20 && is_any_scheduled(&store), "{commits}");
 }
