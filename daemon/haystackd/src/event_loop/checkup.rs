@@ -48,8 +48,11 @@ impl EventLoop {
         let mut terms = vec![
             Term { concern: Concern::Keys, value: xxh3_64(keys.as_flattened()) },
             Term { concern: Concern::ValueLimit, value: config.value_limit as u64 },
-            Term { concern: Concern::RedisPort, value: u64::from(!port_terms.is_empty()) },
         ];
+        // A daemon that is starting does not know yet whether other hosts can reach its port.
+        if redis.is_none() || self.ready || !port_terms.is_empty() {
+            terms.push(Term { concern: Concern::RedisPort, value: u64::from(!port_terms.is_empty()) });
+        }
         terms.extend(port_terms);
         let mut findings =
             redis.as_mut().map(|redis| redis.findings(now, node, self.ready)).unwrap_or_default();
