@@ -90,6 +90,7 @@ pub(crate) fn subject(
             let effect = match state {
                 NodeState::Suspect => ", and waits for it to return",
                 NodeState::Down => ", and no longer waits for it to return",
+                NodeState::Gone => "; a node that has that name now is a new one",
                 _ => "",
             };
             format!("the coordinator has marked {} as {}{effect}", name(node), state_word(*state))

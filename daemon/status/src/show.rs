@@ -167,13 +167,13 @@ fn deficit(view: &View) -> Option<String> {
     let size = directory.map_or(0, |group| group.replicas.len());
     let count = |number: usize, what| text::count(number as u64, what);
     let Deficit { replicas, partitions, directory, leaderless, without_majority } = &deficit;
+    let names = |groups: &[u32]| crate::names_of(groups.iter().copied().map(GroupId)).unwrap_or_default();
     let replicas = format!("{} of {}", count(*replicas, "replica"), count(*partitions, "partition"));
     let parts: Vec<String> = [
         (*partitions > 0).then_some(replicas),
         (*directory > 0).then(|| format!("{directory} of {size} replicas of the directory")),
-        (!leaderless.is_empty()).then(|| format!("the leader of {}", count(leaderless.len(), "group"))),
-        (!without_majority.is_empty())
-            .then(|| format!("the majority of {}", count(without_majority.len(), "group"))),
+        (!leaderless.is_empty()).then(|| format!("the leader of {}", names(leaderless))),
+        (!without_majority.is_empty()).then(|| format!("the majority of {}", names(without_majority))),
     ]
     .into_iter()
     .flatten()

@@ -57,7 +57,10 @@ pub fn dump(context: &Context) -> Result<Exit, Failure> {
             .failure(&denial, false)
             .prefixed(&format!("the dump is NOT complete: {LACKS_UNACKED}"))),
         Ok(()) => {
-            say(&format!("dumped {done} from {} partitions in {seconds:.2} s", tally.parts));
+            say(&format!(
+                "dumped {done} from {} in {seconds:.2} s",
+                output::count(tally.parts as u64, "partition")
+            ));
             Ok(Exit::Done)
         }
         Err(Ended::PipeClosed) => Ok(Exit::Done),

@@ -360,7 +360,8 @@ impl Report {
         }
         if self.libraries > 0 {
             text += &format!(
-                "\nfunction libraries of the source ({}) were NOT copied: load them with FUNCTION LOAD",
+                "\nfunction libraries of the source ({}) were NOT copied. Those of confined users never are, nor any \
+                 with --prefix or a confined key",
                 self.libraries
             );
         }
