@@ -54,6 +54,14 @@ impl Pruner {
     }
 }
 
+/// Leaves out the fields that have expired since a record was read. The parts of a larger hash must keep their offsets.
+pub(super) fn prune_again(selection: &Selection<'_>, record: Record) -> Option<Record> {
+    if record.part.as_ref().is_some_and(|part| !part.is_whole()) {
+        return Some(record);
+    }
+    Pruner::default().prune(selection, Cow::Owned(record)).map(Cow::into_owned)
+}
+
 #[cfg(test)]
 mod tests {
     use haystack_client::ClusterId;
@@ -115,6 +123,15 @@ mod tests {
         for parts in [&["xx"][..], &["xx", "x"], &["x", ""]] {
             assert_eq!(restored(parts), (Vec::new(), 1), "{parts:?}");
         }
+    }
+
+    #[test]
+    fn a_hash_that_has_expired_since_it_was_read_is_dropped_unless_it_has_several_parts() {
+        let selection = selection(true);
+        let again = |record| prune_again(&selection, record).unwrap();
+        assert!(selection.drops(&again(hash(&["xx"]).remove(0))));
+        let parts = hash(&["xx", "xp"]);
+        assert_eq!(Vec::from_iter(parts.iter().cloned().map(again)), parts);
     }
 
     #[test]

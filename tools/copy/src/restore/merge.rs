@@ -8,6 +8,7 @@ use haystack_wire::internal::unacked_queue;
 
 use super::chunks::Chunks;
 use super::conflicts::Conflicts;
+use super::fields::prune_again;
 use super::queues::Queues;
 use super::selection::{Expiries, Selection};
 use crate::backup::{Source, Summary};
@@ -128,8 +129,8 @@ impl<'a> Merge<'a> {
             if records.len() == 0 {
                 return true;
             }
-            let (dropped, batch): (Vec<_>, Vec<_>) =
-                records.by_ref().take(BATCH_RECORDS).partition(|record| self.selection.drops(record));
+            let batch = records.by_ref().take(BATCH_RECORDS).filter_map(|it| prune_again(self.selection, it));
+            let (dropped, batch): (Vec<_>, Vec<_>) = batch.partition(|record| self.selection.drops(record));
             self.tally.expiries.expired += dropped.iter().filter(|record| record.is_last()).count() as u64;
             let (skipped, batch): (Vec<_>, Vec<_>) =
                 batch.into_iter().partition(|record| self.queues.skips(&record.key));
