@@ -10,6 +10,7 @@ mod evictions;
 mod feed;
 mod flags;
 mod groups;
+mod hashes;
 mod history;
 mod keys;
 mod link;

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::server::Features;
 use crate::lines::Record;
+pub(super) use fields::BUCKETS_MAX;
 use fields::{ExpiringFields, Timing};
 
 /// A copied key expires later than its original by the time that its write took, which can include a change of leader.
@@ -68,11 +69,18 @@ impl Digest {
         (self.length - self.fields.count, self.sum.wrapping_sub(self.fields.sum))
     }
 
+    pub(super) const fn has_deadlines(&self) -> bool {
+        self.fields.count > 0
+    }
+
+    /// When a hash loses its last field, if all its fields have deadlines.
+    pub(super) fn emptied_ms(&self) -> Option<u64> {
+        (self.has_deadlines() && self.fields.count == self.length).then_some(self.fields.latest_ms)
+    }
+
     /// Whether the key, or every field of it, expires at or before this time.
     fn is_gone_by(&self, time_ms: u64) -> bool {
-        let has_only_deadlines = self.fields.count > 0 && self.fields.count == self.length;
-        self.deadline_ms.is_some_and(|at| at <= time_ms)
-            || has_only_deadlines && self.fields.latest_ms <= time_ms
+        [self.deadline_ms, self.emptied_ms()].into_iter().flatten().any(|at| at <= time_ms)
     }
 
     /// A hash of what the server reports about a stream, apart from its entries and its expiry.

@@ -199,15 +199,25 @@ pub(super) struct Server {
     pub(super) has_resent: bool,
     /// Whether the server has not kept the promise of [`Features::tells_dates`], as for a user without the right.
     pub(super) refuses_dates: bool,
+    /// The server's count of expired fields when the session began, or when a reader last asked.
+    pub(super) expired_fields: u64,
 }
 
 impl Server {
     pub(super) fn connect(endpoint: &Rc<Endpoint>, database: u32) -> Result<Self, Failure> {
         let endpoint = Rc::clone(endpoint);
         let facts = InfoDict::new("");
-        let mut server =
-            Self { endpoint, link: None, database, facts, has_resent: false, refuses_dates: false };
+        let mut server = Self {
+            endpoint,
+            link: None,
+            database,
+            facts,
+            has_resent: false,
+            refuses_dates: false,
+            expired_fields: 0,
+        };
         server.exchange(&[], 0)?;
+        server.expired_fields = expired_fields(&server.facts).unwrap_or(0);
         Ok(server)
     }
 
@@ -243,6 +253,11 @@ impl Server {
     /// not tell, so this asks about a key that the server owns.
     pub(super) fn has_field_expiry(&mut self, name: &[u8]) -> Result<bool, Failure> {
         Ok(!self.run([command("HPTTL", name, &["FIELDS", "1", ""])])?.iter().any(is_unknown_command))
+    }
+
+    /// Whether `INFO` shows that the server can expire fields.
+    pub(super) fn counts_expired_fields(&self) -> bool {
+        expired_fields(&self.facts).is_some()
     }
 
     pub(super) const fn is_connected(&self) -> bool {
@@ -414,6 +429,11 @@ impl Server {
             self.run((0..REDIRECT_PROBES).map(|it| command("EXISTS", it.to_string().as_bytes(), &[])))?;
         Ok(replies.iter().any(|reply| matches!(reply, Value::ServerError(error) if error.code() == "MOVED")))
     }
+}
+
+/// The number of fields that have ever expired. Redis and Valkey have different names for it.
+pub(super) fn expired_fields(info: &InfoDict) -> Option<u64> {
+    info.get("expired_subkeys").or_else(|| info.get("expired_fields"))
 }
 
 /// A command on one key. `verb` may include a subcommand.

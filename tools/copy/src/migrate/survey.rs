@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use redis::{InfoDict, cmd};
 
 use super::databases::{self, Size};
-use super::server::Server;
+use super::server::{Server, expired_fields};
 use super::url::Address;
 use crate::failure::Failure;
 
@@ -90,8 +90,7 @@ impl Sample {
             is_cluster: number("cluster_enabled") == 1,
             sizes: databases::sizes(text),
             expired: number("expired_keys"),
-            // Redis and Valkey have different names for it.
-            expired_fields: number("expired_subkeys") + number("expired_fields"),
+            expired_fields: expired_fields(&info).unwrap_or(0),
             evicted: number("evicted_keys"),
             calls: calls.collect(),
         }
@@ -150,10 +149,10 @@ impl Survey {
         self.0.iter().map(|sample| sample.sizes.len()).max().unwrap_or(0)
     }
 
-    /// The most keys that the feed can have named although no client has changed their contents.
+    /// The most keys that the feed can have named although no client has changed their contents, and no field has expired.
     pub(super) fn harmless_changes(&self) -> u64 {
         let expired: u64 = self.0.iter().map(|sample| sample.expired).sum();
-        expired + self.expired_fields() + self.evicted() + self.pfcounts()
+        expired + self.evicted() + self.pfcounts()
     }
 
     fn expired_fields(&self) -> u64 {

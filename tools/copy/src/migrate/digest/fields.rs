@@ -11,7 +11,7 @@ use haystack_wire::message::data::Date;
 use super::mix;
 
 /// The most buckets, which bounds the memory of a digest.
-const BUCKETS_MAX: u64 = 4096;
+pub(in super::super) const BUCKETS_MAX: u64 = 4096;
 
 /// Times are in milliseconds since the start of the transfer, and sums wrap around.
 #[derive(Clone, Copy, Debug)]

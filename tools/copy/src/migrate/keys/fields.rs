@@ -38,8 +38,10 @@ impl FieldExpiry {
             return Ok(Self::Unused);
         }
         let sample = Sample::ask(server)?;
+        // The earlier count precedes these lengths.
+        let earlier = std::mem::replace(&mut server.expired_fields, sample.expired_fields);
         Ok(match sample.sizes.get(&server.database).and_then(|size| size.shrinking) {
-            Some(0) if sample.expired_fields == 0 => Self::Unused,
+            Some(0) if sample.expired_fields == earlier => Self::Unused,
             Some(0) => Self::Past,
             _ => Self::Possible,
         })

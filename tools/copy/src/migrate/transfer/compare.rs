@@ -31,8 +31,21 @@ impl Transfer<'_> {
         database: Database,
         mut keys: Vec<Bytes>,
     ) -> Result<HashSet<Bytes>, Failure> {
-        let redis = self.reader(database);
         keys.retain(|key| !self.report.has_failed(database, Database::split(key).1));
+        let mut equal = HashSet::new();
+        for keys in server.divide(&keys, |key| Database::split(key).1)? {
+            equal.extend(self.confirm_run(server, database, keys.to_vec())?);
+        }
+        Ok(equal)
+    }
+
+    fn confirm_run(
+        &mut self,
+        server: &mut Server,
+        database: Database,
+        mut keys: Vec<Bytes>,
+    ) -> Result<Vec<Bytes>, Failure> {
+        let redis = self.reader(database);
         let begun_ms = redis.elapsed_ms();
         let ours = self.read_digests(&redis, &keys)?;
         let mut theirs = Digests::with_capacity(ours.len());
@@ -53,7 +66,7 @@ impl Transfer<'_> {
             })
         });
         self.report.verified += keys.len() as u64;
-        Ok(HashSet::from_iter(keys))
+        Ok(keys)
     }
 
     /// Reports the copied keys that the source has deleted since, which would otherwise pass for extra keys. `names` are
@@ -89,10 +102,21 @@ impl Transfer<'_> {
         mut names: Vec<Bytes>,
         cause: Cause,
     ) -> Result<u64, Failure> {
+        names.retain(|name| !self.report.has_failed(database, name));
+        let runs = server.divide(&names, |name| name)?;
+        runs.into_iter().map(|names| self.compare_run(server, database, names.to_vec(), cause)).sum()
+    }
+
+    fn compare_run(
+        &mut self,
+        server: &mut Server,
+        database: Database,
+        mut names: Vec<Bytes>,
+        cause: Cause,
+    ) -> Result<u64, Failure> {
         let redis = self.reader(database);
         let mut equal = 0;
         let mut theirs = Digests::new();
-        names.retain(|name| !self.report.has_failed(database, name));
         let begun_ms = redis.elapsed_ms();
         redis.read(server, &names, |Batch { records, problems }| {
             for (key, problem) in problems {

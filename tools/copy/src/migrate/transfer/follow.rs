@@ -16,6 +16,7 @@ mod guard;
 mod others;
 mod register;
 mod rehearsal;
+mod shrinking;
 mod streams;
 mod writers;
 
@@ -42,6 +43,7 @@ use guard::Guard;
 use others::Others;
 use register::Register;
 use rehearsal::Readiness;
+use shrinking::Shrinking;
 use streams::Streams;
 
 /// The pause between two rounds, in which the changes of a busy key merge.
@@ -67,6 +69,7 @@ pub(in super::super) struct Follower<'t, 'a> {
     cue: Cue,
     backlog: Backlog,
     streams: Streams,
+    shrinking: Shrinking,
     /// The keys whose latest copy has failed. All are tried again when they change, and after the cue.
     problems: Register<Problem>,
     /// The latest call of [`Self::copy_unsettled`].
@@ -104,6 +107,7 @@ impl<'t, 'a> Follower<'t, 'a> {
             cue,
             backlog: Backlog::default(),
             streams: Streams::new(),
+            shrinking: Shrinking::default(),
             problems: Register::new("keys that cannot be copied"),
             retry: Rest::after(now(), now()),
             others,
@@ -176,6 +180,7 @@ impl<'t, 'a> Follower<'t, 'a> {
         self.others.may_delete = false;
         self.backlog = Backlog::default();
         self.problems.clear();
+        self.shrinking = Shrinking::default();
         self.streams.begin_pass(self.source.survey());
         let earlier = self.transfer.occupied_databases()?;
         self.used.extend(&earlier);

@@ -41,6 +41,8 @@ struct Census {
     listed: u64,
     /// Names that `SCAN` returned, and neither side has.
     vanished: BTreeSet<Bytes>,
+    /// The source's count of expired fields before both listings.
+    expired_fields: u64,
 }
 
 impl Census {
@@ -63,7 +65,7 @@ impl Transfer<'_> {
         unmatched: &mut Filter,
     ) -> Result<Spool, Failure> {
         let mut server = shard.connect()?;
-        let mut census = Census::default();
+        let mut census = Census { expired_fields: server.expired_fields, ..Census::default() };
         let mut extra = Spool::new();
         let mut balance = Balance::new();
         self.list_cluster(shard, database, |this, mut entries| {
@@ -125,7 +127,12 @@ impl Transfer<'_> {
         let mut shared = Vec::new();
         let mut extra = Vec::new();
         let names = entries.iter().map(|entry| name_of(&entry.key)).collect();
-        for (Entry { key, ttl, .. }, (name, presence)) in entries.iter().zip(server.look_up(names)?) {
+        let found = server.look_up(names)?;
+        let emptied = server.emptied(&found)?;
+        // The source still counts and lists these.
+        census.found += emptied.len() as u64;
+        for (Entry { key, ttl, .. }, (name, presence)) in entries.iter().zip(found) {
+            let presence = if emptied.contains(&name) { Presence::Absent } else { presence };
             let is_expiring = ttl.is_some_and(|ttl| ttl <= Duration::from_millis(EXPIRY_TOLERANCE_MS));
             if presence != Presence::Present {
                 unmatched.insert(database, &name);
@@ -177,11 +184,13 @@ impl Transfer<'_> {
         mut census: Census,
     ) -> Result<(), Failure> {
         // Keys without a time to live may have been evicted, or have lost their last fields, between the two listings.
-        if census.permanent > census.listed
-            && (RedisEvictions::ask(server)? == RedisEvictions::Any
-                || Sample::ask(server)?.expired_fields > 0)
-        {
-            census.permanent = census.listed;
+        if census.permanent > census.listed {
+            let removed = if RedisEvictions::ask(server)? == RedisEvictions::Any {
+                u64::MAX
+            } else {
+                Sample::ask(server)?.expired_fields.saturating_sub(census.expired_fields)
+            };
+            census.permanent = census.permanent.saturating_sub(removed).max(census.listed);
         }
         // The size is read last, so keys that expire during the verification cannot make it too large.
         let size = shard.size(server)?;
@@ -251,6 +260,7 @@ impl Transfer<'_> {
         names.retain(|name| name.starts_with(self.prefix) && !self.report.has_failed(database, name));
         names.retain(|name| !self.evictions.covers(&database.key(name), true));
         let lacking = server.look_up(self.lacking(database, &names)?)?;
-        Ok(Some(lacking.iter().filter(|(_, presence)| *presence != Presence::Absent).count() as u64))
+        let present = lacking.iter().filter(|(_, presence)| *presence != Presence::Absent).count();
+        Ok(Some((present - server.emptied(&lacking)?.len()) as u64))
     }
 }

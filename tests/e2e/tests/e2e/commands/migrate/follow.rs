@@ -220,7 +220,7 @@ impl Redis {
         replica
     }
 
-    fn until_info(&mut self, text: &str) {
+    pub(super) fn until_info(&mut self, text: &str) {
         poll(text, || call::<String>(&mut self.connection, "INFO").contains(text).then_some(()));
     }
 }

@@ -30,6 +30,8 @@ type Digests = HashMap<Bytes, Digest>;
 const ELEMENT_WEIGHT: u64 = 200;
 /// The most that a batch's read time adds to the tolerance for one key's deadline.
 const SHARED_READ_MS_MAX: u64 = 1000;
+/// How often the deletion of an old copy is tried. Each field that expires gives a hash another version.
+const DELETIONS_MAX: usize = 100;
 
 /// How a comparison treats a field that is about to expire, and that one side lacks.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,6 +60,20 @@ impl Follower<'_, '_> {
         names: &[Bytes],
         expiring: Expiring,
     ) -> Result<Vec<Bytes>, Failure> {
+        let mut outdated = Vec::new();
+        for names in server.divide(names, |name| name)? {
+            outdated.extend(self.unequal_in_run(server, database, names, expiring)?);
+        }
+        Ok(outdated)
+    }
+
+    fn unequal_in_run(
+        &mut self,
+        server: &mut Server,
+        database: Database,
+        names: &[Bytes],
+        expiring: Expiring,
+    ) -> Result<Vec<Bytes>, Failure> {
         let reader = self.transfer.reader(database);
         let begun_ms = reader.elapsed_ms();
         let valid = names.iter().filter(|name| reader.check_name(name).is_ok());
@@ -77,6 +93,7 @@ impl Follower<'_, '_> {
         let mut outdated = Vec::new();
         for name in names {
             let key = database.key(name);
+            originals.get(&key).into_iter().for_each(|it| self.shrinking.note(database, name, it));
             match originals.get(&key).zip(copies.get(&key)).filter(|_| !failed.contains(&key)) {
                 Some((original, (copy, _))) if is_current(original, copy, excused_ms, soon_ms, features) => {
                     self.transfer.report.verified += 1;
@@ -99,6 +116,11 @@ impl Follower<'_, '_> {
         database: Database,
         names: &[Bytes],
     ) -> Result<(), Failure> {
+        let runs = server.divide(names, |name| name)?;
+        runs.into_iter().try_for_each(|names| self.copy_run(server, database, names))
+    }
+
+    fn copy_run(&mut self, server: &mut Server, database: Database, names: &[Bytes]) -> Result<(), Failure> {
         let reader = self.transfer.reader(database);
         let start = now();
         let begun_ms = reader.elapsed_ms();
@@ -106,6 +128,9 @@ impl Follower<'_, '_> {
         let mut names = names.to_vec();
         self.spare(server, database, &mut names)?;
         names.iter().for_each(|name| self.streams.forget(database, name));
+        // After the cue, a message about a field that has already expired may still be judged.
+        let is_finishing = self.cue.given().is_some();
+        names.iter().for_each(|name| self.shrinking.forget(database, name, is_finishing));
         let mut originals = Digests::new();
         let mut weights = BTreeMap::<Bytes, u64>::new();
         let mut stored = Stored::default();
@@ -166,6 +191,7 @@ impl Follower<'_, '_> {
         for key in &stored.written {
             let original = &originals[key];
             let copy = copies.get(key);
+            self.shrinking.note(reader.database, &name_of(key), original);
             self.streams.note(
                 reader.database,
                 &name_of(key),
@@ -194,10 +220,7 @@ impl Follower<'_, '_> {
         let drafted = records
             .iter()
             .filter(|it| it.part.as_ref().is_some_and(|part| part.offset == 0 && !part.is_last));
-        let old = self.replaceable(&Vec::from_iter(drafted.map(|record| record.key.clone())))?;
-        let deleted = self.transfer.delete_versions(&old)?;
-        self.transfer.report.overwritten += deleted.len() as u64;
-        self.guard.expect(deleted);
+        self.delete_old(drafted.map(|record| record.key.clone()).collect())?;
 
         let keys = Vec::from_iter(records.iter().map(|record| record.key.clone()));
         let versions = self.replaceable(&keys)?;
@@ -209,8 +232,29 @@ impl Follower<'_, '_> {
         let result = self.transfer.store(reader, records, stored);
         self.guard.expect(stored.written[earlier..].iter().cloned());
         // An expiry or an eviction has come between. If it was another client, the next check tells.
-        stored.problems.extend(stored.kept.drain(..).map(|key| (key, raced())));
-        result
+        let kept = std::mem::take(&mut stored.kept);
+        stored.problems.extend(kept.iter().map(|key| (key.clone(), raced())));
+        result?;
+        // Without the old copy, the next attempt cannot meet an expiry.
+        self.delete_old(kept)
+    }
+
+    /// Deletes the old copies of keys that are to be replaced.
+    fn delete_old(&mut self, mut keys: Vec<Bytes>) -> Result<(), Failure> {
+        for _ in 0..DELETIONS_MAX {
+            if keys.is_empty() {
+                break;
+            }
+            let mut old = self.replaceable(&keys)?;
+            let deleted = self.transfer.delete_versions(&old)?;
+            self.transfer.report.overwritten += deleted.len() as u64;
+            for key in &deleted {
+                old.remove(key);
+            }
+            self.guard.expect(deleted);
+            keys = old.into_keys().collect();
+        }
+        Ok(())
     }
 
     /// Of the `names` that were not written, deletes those that the source lacks. An absent key has no problem.
@@ -226,9 +270,12 @@ impl Follower<'_, '_> {
         let keys = Vec::from_iter(valid.map(|name| database.key(name)));
         let versions = self.checked_versions(&keys)?;
         let mut obsolete = BTreeMap::new();
-        for (name, presence) in server.look_up(names)? {
+        let found = server.look_up(names)?;
+        let emptied = server.emptied(&found)?;
+        emptied.iter().for_each(|name| self.shrinking.note_emptied(database, name));
+        for (name, presence) in found {
             let key = database.key(&name);
-            match presence {
+            match if emptied.contains(&name) { Presence::Absent } else { presence } {
                 Presence::Absent => {
                     problems.remove(&key);
                     let Some(&version) = versions.get(&key) else { continue };

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use haystack_wire::database::Database;
 
+use super::super::super::digest::EXPIRY_TOLERANCE_MS;
 use super::super::super::feed::Mentions;
 use super::super::super::remote::Shard;
 use super::super::super::report::{Cause, Report};
 use super::super::super::server::Presence;
 use super::super::super::survey::Survey;
 use super::guard::Origin;
+use super::shrinking::Shrinking;
 use super::{Follower, ROUND_PERIOD};
 use crate::clock::{Limit, now, pause};
 use crate::failure::Failure;
@@ -139,13 +141,15 @@ impl Follower<'_, '_> {
                 this.transfer.evictions.update(this.transfer.context)?;
             }
             let mut doubtful = Vec::new();
-            for (name, presence) in server.look_up(outdated)? {
+            let found = server.look_up(outdated)?;
+            let emptied = server.emptied(&found)?;
+            for (name, presence) in found {
                 let key = database.key(&name);
                 // The cluster cannot have evicted a key whose name it refuses.
                 let is_valid = this.transfer.reader(database).check_name(&name).is_ok();
                 let may_be_evicted =
                     counts_messages && is_valid && this.transfer.evictions.covers(&key, true);
-                if presence != Presence::Absent && !may_be_evicted {
+                if presence != Presence::Absent && !emptied.contains(&name) && !may_be_evicted {
                     this.transfer.report.add(database, &key, Cause::Changed.with(LATE));
                 } else if is_valid {
                     doubtful.push(name);
@@ -162,7 +166,7 @@ impl Follower<'_, '_> {
         // A write can leave no difference, as when a worker takes a new job at once. Its writer is still running.
         if counts_messages && !self.transfer.report.causes().any(|cause| cause == Cause::Changed) {
             let database = self.used.first().copied().unwrap_or_default();
-            for (name, detail) in unexplained(&late, before, after) {
+            for (name, detail) in unexplained(&late, &self.shrinking, before, after) {
                 self.transfer.report.add(database, &database.key(name), Cause::Changed.with(detail));
             }
         }
@@ -200,10 +204,13 @@ impl Follower<'_, '_> {
         }
         // A hash without a time to live also vanishes with its last field, on either side first.
         let vanished = survey.fields_expired_since(before);
+        let soon_ms = self.transfer.elapsed().as_millis() as u64 + EXPIRY_TOLERANCE_MS;
         Ok(counts.into_iter().find_map(|(database, size)| {
             let (theirs, shrinking) = *expected.get(&database)?;
             let ours = size.permanent();
-            (ours + shrinking < theirs || ours > theirs + vanished && !self.others.has_keys()).then(|| {
+            let is_short =
+                ours < theirs && theirs - ours > self.shrinking.emptied_by(database, soon_ms).min(shrinking);
+            (is_short || ours > theirs + vanished && !self.others.has_keys()).then(|| {
                 format!(
                     "the source counts {theirs} keys without a time to live for database {}, but the cluster has {ours}",
                     database.number()
@@ -215,15 +222,23 @@ impl Follower<'_, '_> {
 
 /// The names whose messages cannot all come from expiry, eviction, or PFCOUNT's update of its cache. Each of those
 /// causes one message, and the source counts them.
-fn unexplained<'a>(late: &'a Mentions, before: &Survey, after: &Survey) -> Vec<(&'a Bytes, &'static str)> {
+fn unexplained<'a>(
+    late: &'a Mentions,
+    shrinking: &Shrinking,
+    before: &Survey,
+    after: &Survey,
+) -> Vec<(&'a Bytes, &'static str)> {
     let harmless = after.harmless_changes().saturating_sub(before.harmless_changes());
     // Without a write, a key is removed only once in each database, but a hash can lose one field at a time.
-    let removals = before.databases().max(1) as u64 + after.fields_expired_since(before);
-    let mentions_max = removals + u64::from(before.pfcounts() != after.pfcounts());
+    let removals = before.databases().max(1) as u64;
+    let mentions_max = (removals + u64::from(before.pfcounts() != after.pfcounts())).min(harmless);
+    let fields = after.fields_expired_since(before);
+    let fields_of = |name: &Bytes| if shrinking.has(name) { fields } else { 0 };
     let mut written =
-        Vec::from_iter(late.iter().filter(|(_, mentions)| **mentions > mentions_max.min(harmless)));
+        Vec::from_iter(late.iter().filter(|(name, mentions)| **mentions > mentions_max + fields_of(name)));
     let mut detail = LATE;
-    if written.is_empty() && late.values().sum::<u64>() > harmless {
+    let of_hashes: u64 = late.iter().filter(|(name, _)| shrinking.has(name)).map(|it| *it.1).sum();
+    if written.is_empty() && late.values().sum::<u64>() > harmless + fields.min(of_hashes) {
         written.extend(late);
         detail = "written or expired after the request to finish";
     }

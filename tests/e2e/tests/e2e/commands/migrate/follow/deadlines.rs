@@ -1,6 +1,8 @@
 //! Following a source whose hashes have fields that expire.
 
-use super::super::round_trip::deadlines::{DATE, REDIS_8, VALKEY_9, dates, fill_dated, fill_expiring};
+use super::super::round_trip::deadlines::{
+    DATE, LARGE, REDIS_8, VALKEY_9, dates, fill_dated, fill_expiring, set_fields,
+};
 use super::*;
 
 #[test]
@@ -62,4 +64,71 @@ fn an_expired_field_neither_hides_a_write_nor_changes_whose_hash_it_is() {
 
     call::<()>(&mut ours, "HPERSIST copied FIELDS 1 kept");
     assert!(message(&follower.end(1)).contains("another client has changed `copied`"));
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs Valkey 9"]
+fn a_hash_that_keeps_losing_fields_is_replaced() {
+    let (cluster, mut ours) = with_redis_port(&[]);
+    let mut redis = Redis::start_release(VALKEY_9);
+    set_fields(&mut redis.connection, "large", 2 * LARGE, |number| Some(("PX", 1 + 2 * number)));
+    let follower = Follower::start(&cluster, &redis.address);
+    redis.run("HSET large kept v");
+    follower.finish(0);
+    assert_eq!(call::<String>(&mut ours, "HGET large kept"), "v");
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs Valkey 9 and Redis 8"]
+fn a_hash_that_the_source_keeps_without_fields_counts_as_absent() {
+    for variable in [VALKEY_9, REDIS_8] {
+        let (cluster, mut ours) = with_redis_port(&[]);
+        let mut redis = Redis::start_debuggable(variable);
+        redis.run("DEBUG SET-ACTIVE-EXPIRE 0; SET kept v; HSET small f v; HSET copied f v");
+        import(&cluster, &redis.address, 0);
+        set_fields(&mut redis.connection, "large", LARGE, |_| Some(("PX", 1)));
+        redis.run("HPEXPIRE small 1 FIELDS 1 f");
+        poll("the expiry", || {
+            call::<Vec<String>>(&mut redis.connection, "HKEYS small").is_empty().then_some(())
+        });
+        assert_eq!(import(&cluster, &format!("{} --mirror --yes", redis.address), 0)["deleted"], 1);
+
+        call::<()>(&mut ours, "FLUSHALL");
+        let follower = Follower::start(&cluster, &redis.address);
+        follower.unnoticed(|| redis.run("HPEXPIRE copied 1 FIELDS 1 f"));
+        follower.0.signal(Signal::USR1);
+        let (_, said) = follower.0.expect_exit(0);
+        assert!(!said.contains("comparing all keys again"), "{said}");
+        assert_eq!(call::<Vec<String>>(&mut ours, "KEYS *"), ["kept"]);
+    }
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs Valkey 9"]
+fn a_distant_deadline_excuses_no_missing_key() {
+    let (cluster, mut ours) = with_redis_port(&[]);
+    let mut redis = Redis::start_debuggable(VALKEY_9);
+    redis.run("SET hidden v; SAVE; DEL hidden; HSETEX hash EX 900 FIELDS 1 f v");
+    let follower = Follower::start(&cluster, &redis.address);
+    // The feed does not name the keys that are loaded from a file.
+    redis.run("DEBUG RELOAD NOSAVE NOFLUSH MERGE");
+    follower.finish(0);
+    assert!(call::<bool>(&mut ours, "EXISTS hidden"));
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs Valkey 9"]
+fn fields_that_expire_elsewhere_hide_no_writer() {
+    let cluster = cluster();
+    let mut redis = Redis::start_release(VALKEY_9);
+    let follower = Follower::start(&cluster, &format!("{} --prefix q:", redis.address));
+    let script = "redis.call('lpush', 'q:jobs', 1) redis.call('rpop', 'q:jobs')
+        for i = 1, 20 do redis.call('hsetex', KEYS[1], 'px', 1, 'fields', 1, i, 1) end";
+    let mut count = 0;
+    let write = || {
+        count += 1;
+        redis::cmd("EVAL").arg((script, 1, count)).exec(&mut redis.connection).unwrap();
+        thread::sleep(std::time::Duration::from_millis(5));
+    };
+    assert_eq!(problems(&while_writing(write, || follower.finish(1))), json!({ "changed": 1 }));
 }

@@ -20,6 +20,10 @@ impl Redis {
     pub(in super::super) fn start_release(variable: &str) -> Self {
         Self::start_program(std::env::var_os(variable).expect(variable), &[])
     }
+
+    pub(in super::super) fn start_debuggable(variable: &str) -> Self {
+        Self::start_program(std::env::var_os(variable).expect(variable), &["--enable-debug-command", "yes"])
+    }
 }
 
 /// Sets these fields of a hash, with the expiry option of `HSETEX` that `expiry` gives for each number, if any.
@@ -232,4 +236,26 @@ fn no_field_becomes_permanent_whatever_the_source_tells() {
     call::<()>(&mut ours, "FLUSHALL");
     import(&cluster, &without_clock, 0);
     assert!((700..=905).contains(&call::<[i64; 1]>(&mut ours, "HTTL hash FIELDS 1 b")[0]));
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs Valkey 9"]
+fn a_field_that_expired_before_the_import_excuses_no_incomplete_source() {
+    let cluster = cluster();
+    let mut redis = Redis::start_release(VALKEY_9);
+    redis.run("SET a 1; HSET b f v g v; HSETEX brief PX 1 FIELDS 1 f v");
+    redis.until_info("expired_fields:1");
+    let truncating = proxy(&redis.address, |words| match &*words[0] {
+        "HGETALL" => Some("*2\r\n$1\r\nf\r\n$1\r\nv\r\n"),
+        _ => None,
+    });
+    assert_eq!(problems(&import(&cluster, &format!("{truncating}/0"), 1)), json!({ "changed": 1 }));
+
+    import(&cluster, &format!("{} --overwrite", redis.address), 0);
+    let hiding = proxy(&redis.address, |words| match &*words[0] {
+        "SCAN" => Some("*2\r\n$1\r\n0\r\n*1\r\n$1\r\na\r\n"),
+        "DBSIZE" | "RANDOMKEY" => Some("-ERR unknown command\r\n"),
+        _ => (words == ["INFO", "keyspace"]).then_some("$0\r\n\r\n"),
+    });
+    assert_eq!(problems(&import(&cluster, &format!("{hiding}/0"), 1)), json!({ "unlisted": 1 }));
 }
