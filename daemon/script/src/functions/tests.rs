@@ -125,10 +125,7 @@ fn no_call_leaves_a_trace_in_its_library() {
         ("local T = {{}}", "local t = unpack(T) t[#t + 1] = 1 return #t"),
         ("local T = {{}}", "local box = {unpack(T)} table.insert(box[1], 1) return #T[1]"),
         (NESTED, "table.insert(T.inner, 1) return #T.inner"),
-        (
-            &format!("local T = {{{long} = {{}}}}"),
-            &*format!("table.insert(T.{long}, 1) return #T.{long}"),
-        ),
+        (&format!("local T = {{{long} = {{}}}}"), &*format!("table.insert(T.{long}, 1) return #T.{long}")),
         (NESTED, "local name = 'inner' table.insert(T[name], 1) return #T.inner"),
         (NESTED, "for _, t in next, T do t[#t + 1] = 1 end return #T.inner"),
         ("", "rawset(_G, 'n', (rawget(_G, 'n') or 0) + 1) return n"),

@@ -168,18 +168,22 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
             || is_registry(record) && !self.strings.is_idle()
     }
 
-    /// Keeps the libraries that a registry would replace, as a load keeps the keys that its input lacks.
-    fn merge_registry(&mut self, record: &mut Record) -> Result<(), Outcome> {
+    /// Keeps the libraries that a registry would replace, as a load keeps the keys that its input lacks. Returns the
+    /// record's outcome if that fails.
+    fn merge_registry(&mut self, record: &mut Record) -> Option<Outcome> {
         let stored = match self.strings.pipe.connection().get(&record.key) {
             // A key without the right to read may still write.
-            Ok(None) | Err(Error::Refused(Refusal::Forbidden)) => return Ok(()),
+            Ok(None) | Err(Error::Refused(Refusal::Forbidden)) => return None,
             Ok(Some(stored)) => stored.value,
-            Err(error) => return Err(Outcome::Failed(error)),
+            Err(error) => return Some(Outcome::Failed(error)),
         };
-        let (value, withdraws_code) = merge(&stored, &record.value).map_err(Outcome::Invalid)?;
+        let (value, withdraws_code) = match merge(&stored, &record.value) {
+            Ok(merged) => merged,
+            Err(problem) => return Some(Outcome::Invalid(problem)),
+        };
         record.value = value;
         self.has_replaced_functions |= withdraws_code;
-        Ok(())
+        None
     }
 
     fn take(&mut self, batch: Batch) {
@@ -218,7 +222,7 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
                 if self.strings.is_idle() {
                     self.last = Some(now());
                 }
-                let outcome = is_registry(&record).then(|| self.merge_registry(&mut record).err()).flatten();
+                let outcome = is_registry(&record).then(|| self.merge_registry(&mut record)).flatten();
                 self.strings.start((number, span), Flight::new(Cow::Owned(record), Stage::Put), outcome);
                 self.note_ended();
             }

@@ -128,7 +128,9 @@ fn fields_that_expire_elsewhere_hide_no_writer() {
     let write = || {
         count += 1;
         redis::cmd("EVAL").arg((script, 1, count)).exec(&mut redis.connection).unwrap();
-        thread::sleep(std::time::Duration::from_millis(5));
+        poll("the fields to expire", || {
+            (!call::<bool>(&mut redis.connection, &format!("HEXISTS {count} 20"))).then_some(())
+        });
     };
     assert_eq!(problems(&while_writing(write, || follower.finish(1))), json!({ "changed": 1 }));
 }

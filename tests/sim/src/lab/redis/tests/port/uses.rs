@@ -20,7 +20,8 @@ const READS: &str = "\
     zrangebyscore z 0 1; zrank z a; zrevrange z 0 1; zrevrangebylex z + -; zrevrangebyscore z 1 0; zrevrank z a; zscan z 0;
     zscore z a; zunion 1 z; xinfo stream x; xlen x; xpending x g; xrange x - +; xread streams x 0; xrevrange x + -;
     geodist z a a; geohash z a; geopos z a; georadius_ro z 0 0 1 m; georadiusbymember_ro z a 1 m;
-    geosearch z frommember a byradius 1 m; lcs {a} {b}";
+    geosearch z frommember a byradius 1 m; lcs {a} {b}; httl h fields 1 f; hpttl h fields 1 f; hexpiretime h fields 1 f;
+    hpexpiretime h fields 1 f";
 
 /// These count even under `CLIENT NO-TOUCH`. The writes leave the cached key as it is.
 const TOUCHES: &str = "\
