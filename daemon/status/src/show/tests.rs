@@ -37,8 +37,8 @@ fn missing_replicas_are_summarized_above_the_health_line() {
     let line = "missing: 2 replicas of 2 partitions; 1 of 3 replicas of the directory";
     assert!(text.contains(&format!("\n{line}\ndegraded: 2 of 3 nodes up")), "{text}");
     let text = text_of(&view_of([without(without(status_of(2), 3), 1)]));
-    let line = "missing: 4 replicas of 2 partitions; 2 of 3 replicas of the directory; the leader of 2 groups; the \
-                majority of 3 groups";
+    let line = "missing: 4 replicas of 2 partitions; 2 of 3 replicas of the directory; the leader of the directory, \
+                partition 1; the majority of the directory, partitions 1, 2";
     assert!(text.contains(&format!("\n{line}\nunavailable: 1 of 3 nodes up")), "{text}");
     assert!(!text_of(&view_of([status_of(1)])).contains("missing"));
 }
