@@ -44,7 +44,8 @@ fn a_field_is_seen_until_its_deadline_and_not_after_it() {
             "*2 :1 :1",
         );
         let end = store.now();
-        store.pass(start + 80 * MILLIS - store.now());
+        // Time passes until the next event, which may be 20 ms later in an idle cluster.
+        store.pass(start + 60 * MILLIS - store.now());
         check(redis, read, before);
         store.pass(end + 101 * MILLIS - store.now());
         check(redis, read, after);
@@ -301,6 +302,8 @@ fn watch_succeeds_on_a_hash_whose_fields_expire_steadily() {
         check(redis, "MULTI; HSET h kept 0", "+QUEUED");
         ask(redis, "EXEC") != "*-1"
     };
-    let commits = (0..30).filter(has_committed).count();
-    assert!(commits >= 20 && is_any_scheduled(&store), "{commits}");
+    let conflicts = 30 - (0..30).filter(has_committed).count() as u64;
+    // Only the schedule changes the hash, ten times per second.
+    let visits = (store.now() - start) / (100 * MILLIS) + 2;
+    assert!(conflicts <= visits && visits < 20 && is_any_scheduled(&store), "{conflicts} of {visits}");
 }
