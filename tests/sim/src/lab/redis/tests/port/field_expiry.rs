@@ -292,7 +292,7 @@ fn watch_succeeds_on_a_hash_whose_fields_expire_steadily() {
     check(redis, "HSET h kept 0", ":1");
     let start = store.now() + SECONDS;
     for at in 0..200 {
-        set_fields(redis, "h", (start - store.now()) / MILLIS + 3 * at as u64, at..at + 1);
+        set_fields(redis, "h", (start - store.now()) / MILLIS + 6 * at as u64, at..at + 1);
     }
     store.pass(start - store.now());
     let has_committed = |_: &u32| {
