@@ -287,7 +287,8 @@ fn a_mass_expiry_in_one_hash_does_not_hold_up_another() {
 
 #[test]
 fn watch_succeeds_on_a_hash_whose_fields_expire_steadily() {
-    let store = Settings { is_durable: false, ..Settings::single(1) }.start();
+    // A pause lasts until the next event. The timers of redelivery keep those close, and so the transactions short.
+    let store = Settings { is_durable: false, redelivery: Redelivery::Unread, ..Settings::single(1) }.start();
     let redis = &mut store.raw(0);
     check(redis, "HSET h kept 0", ":1");
     let start = store.now() + SECONDS;
