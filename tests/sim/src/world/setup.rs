@@ -85,7 +85,7 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     }
     config.shared = world.disks[host].shared.clone();
     if world.setup.has_user && config.shared.version == 0 {
-        // Version 0 is never exchanged, and later ones derive from it. So the user exists before any majority does.
+        // Every node starts with this version 0, so the user exists before any majority does.
         let hashes = vec![String::new()];
         let user = User {
             name: "app".to_owned(),
@@ -161,12 +161,14 @@ fn has_limited_keys(scenario: &Scenario) -> bool {
         && !scenario.operations.is_some_and(|mix| Workload::ALL.iter().zip(mix.workloads).any(runs_backups))
 }
 
-/// Whether those keys are a user's. That needs the latest level, and a first configuration that no cache rules replace.
+/// Whether those keys are a user's. That needs the latest level, and a first configuration that stays in effect: the
+/// directory lacks it, so cache rules or preferred zones would replace it.
 pub(super) fn has_user(scenario: &Scenario) -> bool {
     has_limited_keys(scenario)
         && scenario.previous_release.is_empty()
         && scenario.first_level.is_none()
         && scenario.caches.is_empty()
+        && !scenario.has_roles
 }
 
 /// The client of a workload on a host. The auditor has all rights, since it resolves the writes of all others.
