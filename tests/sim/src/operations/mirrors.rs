@@ -71,7 +71,8 @@ async fn write(io: &mut Io) -> Check {
     io.dice.shuffle(&mut names);
     let mut ops = Vec::new();
     for name in &names[..io.dice.range(1, 5) as usize] {
-        let action = if io.dice.chance(200_000) {
+        // Redis clients delete these keys too. The first, unique value tells this transaction from theirs in the log.
+        let action = if !ops.is_empty() && io.dice.chance(300_000) {
             Action::Delete
         } else {
             Action::Put { value: io.unique().to_string().into(), expiry: mixed::expiry(&mut io.dice) }
