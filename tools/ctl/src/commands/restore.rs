@@ -107,7 +107,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     }
     .map_err(not_begun)?;
     if let Some(splits) = splits {
-        target.split(&sizes, splits).and_then(|()| target.forget_partitions()).map_err(not_begun)?;
+        target.split(&sizes, splits).and_then(|()| target.reconnect()).map_err(not_begun)?;
         target.check(&sizes, false).map_err(not_begun)?;
     }
     say(&format!(

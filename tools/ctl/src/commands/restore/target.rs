@@ -160,7 +160,7 @@ impl<'a> Target<'a> {
 
     /// Connects again before the restore begins, so that the records are bundled by the new partitions. A bundle for several
     /// partitions is slower, and its reply keeps its values in memory, which may then not suffice for the backup.
-    pub(super) fn forget_partitions(&mut self) -> Result<(), Failure> {
+    pub(super) fn reconnect(&mut self) -> Result<(), Failure> {
         self.connection = self.context.open_for_restore()?;
         Ok(())
     }
