@@ -75,7 +75,14 @@ pub(crate) fn merge(stored: &Bytes, loaded: &Bytes) -> Result<(Bytes, bool), Str
     let Some(mut registry) = Registry::decode(stored).filter(|_| stored != loaded) else {
         return Ok((loaded.clone(), false));
     };
-    for library in Registry::decode(loaded).ok_or("its function libraries are damaged")?.libraries() {
+    let incoming = Registry::decode(loaded).ok_or("its function libraries are damaged")?;
+    // A function may have moved from one of these to another.
+    for library in incoming.libraries() {
+        if registry.library(library.name()) != Some(library) {
+            registry.remove(library.name());
+        }
+    }
+    for library in incoming.libraries() {
         registry.insert(library.clone()).map_err(|_| {
             format!(
                 "another library has a function of the library {}. Remove that one with FUNCTION DELETE",
@@ -87,25 +94,48 @@ pub(crate) fn merge(stored: &Bytes, loaded: &Bytes) -> Result<(Bytes, bool), Str
     Ok((value.unwrap_or_else(|| loaded.clone()), registry.is_unsettled))
 }
 
-/// Deletes the libraries under a user's name, so that a later user of the same name does not run them. Users can be changed
-/// during an outage too, so a failure is only reported.
+/// Whether libraries are stored under a user's name.
+pub fn has_libraries(user: &str, context: &Context) -> bool {
+    with_libraries(user, context, |_, _| Ok(()))
+}
+
+/// Deletes the libraries under a user's name, so that a later user of the same name does not run them.
 pub fn delete_libraries(user: &str, context: &Context) {
-    let key = registry_key(user);
-    let delete = || {
-        let mut connection = context.open()?;
-        if connection.get(&key).map_err(|error| context.failure(&error, false))?.is_some() {
-            connection.delete(&key).map_err(|error| context.failure(&error, true))?;
-            pause(LEASE);
-        }
-        Ok::<_, Failure>(())
-    };
-    if !are_unavailable(context)
-        && let Err(failure) = delete()
-    {
-        say(&format!(
-            "warning: function libraries of {user} may remain: {}. Before the name is used again, run `haystackctl delete '{}'`",
-            failure.message,
-            String::from_utf8_lossy(&key)
-        ));
+    with_libraries(user, context, |connection, key| {
+        connection.delete(key).map_err(|error| context.failure(&error, true))?;
+        pause(LEASE);
+        Ok(())
+    });
+}
+
+/// Calls `act` with the key of a user's registry if that is stored, and returns whether it is. Users can be changed during
+/// an outage too, so a failure is only reported.
+fn with_libraries(
+    user: &str,
+    context: &Context,
+    act: impl FnOnce(&mut Connection, &Bytes) -> Result<(), Failure>,
+) -> bool {
+    if are_unavailable(context) {
+        return false;
     }
+    let key = registry_key(user);
+    let is_stored = context.open().and_then(|mut connection| {
+        match connection.get(&key).map_err(|error| context.failure(&error, false))? {
+            Some(_) => act(&mut connection, &key).map(|()| true),
+            None => Ok(false),
+        }
+    });
+    is_stored.unwrap_or_else(|failure| {
+        say(&format!(
+            "warning: function libraries of {user} may remain: {}. Unless the next user of this name should run them, run {}",
+            failure.message,
+            libraries_remedy(user)
+        ));
+        false
+    })
+}
+
+/// The command by which an operator deletes the libraries under a user's name.
+pub fn libraries_remedy(user: &str) -> String {
+    format!("`haystackctl delete '{}'`", String::from_utf8_lossy(&registry_key(user)))
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use haystack_client::{Error, Refusal};
 use haystack_commands::functions::LEASE;
 use haystack_wire::database::Database;
+use haystack_wire::message::data::Test;
 
 use super::batch::{Batch, Content, Line};
 use super::renumber::Renumbering;
@@ -21,7 +22,7 @@ use crate::lines::Record;
 use crate::output::quoted_key;
 use crate::writer::flight::{Flight, Stage};
 use crate::writer::pipeline::{Pipe, Pipeline, Window};
-use crate::writer::{LACKS_FIELD_EXPIRY, Outcome, Writer};
+use crate::writer::{LACKS_FIELD_EXPIRY, Mode, Outcome, Writer};
 use collections::{Collections, Drafted};
 
 /// The maximum number of lines in flight, equal to the client's limit. This is eight times the number of writes that
@@ -44,6 +45,11 @@ pub(crate) trait Watcher {
     fn bad(&mut self, number: u64, problem: &str);
     /// Reports the totals so far. `silence` is how long writes have been pending without any succeeding.
     fn progress(&mut self, report: &Report, silence: Duration);
+}
+
+/// The unconditional write of a string.
+const fn put<'a>(record: Record) -> Flight<'a> {
+    Flight::new(Cow::Owned(record), Stage::Put)
 }
 
 /// The state of a running load.
@@ -168,22 +174,42 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
             || is_registry(record) && !self.strings.is_idle()
     }
 
-    /// Keeps the libraries that a registry would replace, as a load keeps the keys that its input lacks. Returns the
-    /// record's outcome if that fails.
-    fn merge_registry(&mut self, record: &mut Record) -> Option<Outcome> {
-        let stored = match self.strings.pipe.connection().get(&record.key) {
+    /// Writes a registry while no other record is in flight. The libraries that it lacks stay, as other keys do.
+    fn load_registry(&mut self, tag: (u64, u64), record: &Record) {
+        loop {
+            match self.merge_registry(record) {
+                Ok(flight) => self.strings.start(tag, flight, None),
+                Err(outcome) => self.strings.start(tag, put(record.clone()), Some(outcome)),
+            }
+            while !self.strings.is_idle() {
+                self.strings.poll(WAIT);
+            }
+            // If a client has changed the libraries since they were read, merge again.
+            if self.strings.ended.pop_back_if(|(_, _, outcome)| *outcome == Outcome::Kept).is_none() {
+                return;
+            }
+        }
+    }
+
+    /// The write of a registry merged with the stored one, on the condition that this is still the same.
+    fn merge_registry(&mut self, record: &Record) -> Result<Flight<'a>, Outcome> {
+        let mut merged = record.clone();
+        let condition = match self.strings.pipe.connection().get(&record.key) {
             // A key without the right to read may still write.
-            Ok(None) | Err(Error::Refused(Refusal::Forbidden)) => return None,
-            Ok(Some(stored)) => stored.value,
-            Err(error) => return Some(Outcome::Failed(error)),
+            Err(Error::Refused(Refusal::Forbidden)) => return Ok(put(merged)),
+            Err(error) => return Err(Outcome::Failed(error)),
+            Ok(None) => Test::Absent,
+            Ok(Some(stored)) => {
+                let (value, withdraws_code) =
+                    merge(&stored.value, &record.value).map_err(Outcome::Invalid)?;
+                merged.value = value;
+                self.has_replaced_functions |= withdraws_code;
+                Test::Version(stored.version)
+            }
         };
-        let (value, withdraws_code) = match merge(&stored, &record.value) {
-            Ok(merged) => merged,
-            Err(problem) => return Some(Outcome::Invalid(problem)),
-        };
-        record.value = value;
-        self.has_replaced_functions |= withdraws_code;
-        None
+        let mut flight = Flight::new(Cow::Owned(merged), Stage::Transaction(Mode::Overwrite, &|ms| ms));
+        flight.condition = Some(condition);
+        Ok(flight)
     }
 
     fn take(&mut self, batch: Batch) {
@@ -218,12 +244,15 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
             }
             Content::Bad(bad) => self.refuse(number, span, &bad.to_string(), false),
             Content::Record(record) if record.part.is_some() => self.collections.push(number, span, record),
-            Content::Record(mut record) => {
+            Content::Record(record) => {
                 if self.strings.is_idle() {
                     self.last = Some(now());
                 }
-                let outcome = is_registry(&record).then(|| self.merge_registry(&mut record)).flatten();
-                self.strings.start((number, span), Flight::new(Cow::Owned(record), Stage::Put), outcome);
+                if is_registry(&record) {
+                    self.load_registry((number, span), &record);
+                } else {
+                    self.strings.start((number, span), put(record), None);
+                }
                 self.note_ended();
             }
         }

@@ -76,7 +76,7 @@ pub(crate) struct Flight<'a> {
     pub(super) parts: VecDeque<Part>,
     pub(super) draft: Option<Box<Draft>>,
     /// What a transaction requires of the key, besides its mode.
-    pub(super) condition: Option<Test>,
+    pub(crate) condition: Option<Test>,
     /// Whether the draft's members must be checked before the last part.
     pub(super) needs_check: bool,
     /// The number of records that the pipeline had written at the latest request.

@@ -56,6 +56,9 @@ pub(crate) struct Add {
     /// File with the password to use instead of a token; - reads standard input, or asks on a terminal
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) password_file: Option<PathBuf>,
+    /// Give the user the function libraries that are stored under its name, as after a restore
+    #[structopt(long)]
+    pub(crate) keep_libraries: bool,
 }
 
 /// Arguments of `user passwd`.

@@ -5,6 +5,7 @@ mod logins;
 use std::io::{self, IsTerminal as _};
 
 use bytes::Bytes;
+use haystack_copy::{delete_libraries, has_libraries, libraries_remedy};
 use haystack_password::Credential;
 use haystack_wire::database::Database;
 use haystack_wire::grant::Databases;
@@ -33,13 +34,18 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
         UserCommand::Add(asked) => {
             let name = &asked.user.name;
             let Secret { hash, token, .. } = new_secret(asked.password_file.as_deref())?;
-            // A former user of this name may have been removed in another way, or during an outage.
-            if in_effect(&Editor::open(context)?.read()?, name).is_none() {
-                haystack_copy::delete_libraries(name, context);
-            }
+            // They may be this user's, from a backup, or a former user's, which must not run with new rights.
+            let inherits = !asked.keep_libraries
+                && in_effect(&Editor::open(context)?.read()?, name).is_none()
+                && has_libraries(name, context);
             apply(context, name, token, &|old| match old {
                 Some(_) => Err(format!(
                     "user {name} exists already; `haystackctl user passwd {name}` gives it a new password"
+                )),
+                None if inherits => Err(format!(
+                    "function libraries are stored under the name {name}. If they were restored for this user, add \
+                     --keep-libraries. If a former user has left them, first run {}",
+                    libraries_remedy(name)
                 )),
                 None => {
                     let prefixes = prefixes(&asked.prefix);
@@ -99,7 +105,7 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
             let user = User { name, rights, ..User::default() };
             Ok((Some(user), format!("removed {}", asked.name)))
         })
-        .inspect(|_| haystack_copy::delete_libraries(&asked.name, context)),
+        .inspect(|_| delete_libraries(&asked.name, context)),
         UserCommand::Reset(asked) => {
             let name = &asked.user.name;
             if !asked.yes {

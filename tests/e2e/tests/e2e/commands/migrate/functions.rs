@@ -1,5 +1,7 @@
 //! Function libraries in backups, dumps, imports and exports, and after the removal of their user.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use super::follow::Follower;
 use super::*;
 
@@ -48,6 +50,41 @@ fn only_whole_backups_and_dumps_have_the_libraries() {
     assert_eq!(results(&mut redis), [2, 2, 0]);
     run(&target, "load -", dump(""), 0);
     assert_eq!(results(&mut redis), [1, 2, 0]);
+}
+
+#[test]
+fn a_load_undoes_the_move_of_a_function_between_its_libraries() {
+    let (cluster, mut redis) = with_redis_port(&[]);
+    load(&mut redis, "a", 1);
+    load(&mut redis, "b", 1);
+    let dump = ok(&cluster, "dump");
+    call::<()>(&mut redis, "FUNCTION DELETE a");
+    let moved = "#!lua name=b\nredis.register_function('a', function() return 2 end)";
+    redis::cmd("FUNCTION").arg(("LOAD", "REPLACE", moved)).exec(&mut redis).unwrap();
+    run(&cluster, "load -", dump, 0);
+    assert_eq!(results(&mut redis), [1, 1, 0]);
+}
+
+#[test]
+fn a_load_keeps_the_libraries_that_clients_add_meanwhile() {
+    let (cluster, mut redis) = with_redis_port(&[]);
+    load(&mut redis, "a", 1);
+    let dump = ok(&cluster, "dump").repeat(100);
+    let is_loaded = AtomicBool::new(false);
+    let added = thread::scope(|scope| {
+        let adder = scope.spawn(|| {
+            let mut added = 0;
+            while added < 500 && !is_loaded.load(Ordering::SeqCst) {
+                load(&mut redis, &format!("added{added}"), 1);
+                added += 1;
+            }
+            added
+        });
+        run(&cluster, "load -", dump, 0);
+        is_loaded.store(true, Ordering::SeqCst);
+        adder.join().unwrap()
+    });
+    assert_eq!(call::<Vec<redis::Value>>(&mut redis, "FUNCTION LIST").len(), 1 + added);
 }
 
 #[test]
@@ -102,8 +139,17 @@ fn a_removed_user_leaves_no_libraries_to_the_next_of_its_name() {
         ok(&cluster, &format!("put {{haystack.db:functions}}{name} libraries"));
     }
     ok(&cluster, "user remove web");
-    ok(&cluster, "put {haystack.db:functions}mail libraries");
-    ok(&cluster, "user add mail --prefix mail/");
+    ok(&cluster, "user add web --prefix web/");
     run(&cluster, "user add shop", "", 3);
     assert_eq!(ok(&cluster, "list {haystack.db:"), "{haystack.db:functions}shop\n");
+}
+
+#[test]
+fn a_new_user_neither_deletes_nor_silently_inherits_libraries() {
+    let cluster = Cluster::found(1, &[]);
+    ok(&cluster, "put {haystack.db:functions}mail libraries");
+    let (_, refusal) = run(&cluster, "user add mail --prefix mail/", "", 3);
+    assert!(refusal.contains("--keep-libraries"), "{refusal}");
+    ok(&cluster, "user add mail --prefix mail/ --keep-libraries");
+    assert_eq!(ok(&cluster, "list {haystack.db:"), "{haystack.db:functions}mail\n");
 }
