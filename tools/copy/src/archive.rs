@@ -71,7 +71,7 @@
 //!
 //! | Bytes | Field |
 //! |---|---|
-//! | 8 | Number of keys |
+//! | 8 | Number of keys, including internal ones |
 //! | 8 | Total length of the records' keys, strings, subkeys and row values |
 //! | 4 each | First and last slot (2 bytes each) of every partition that was read to its end, in ascending order |
 //!
@@ -127,14 +127,17 @@ pub struct Header {
 /// The number of keys, and the bytes of the keys, values and rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// A collection counts once.
+    /// All stored keys, including internal ones. A collection counts once.
     pub records: u64,
+    /// The keys that clients see. The trailer does not hold this number.
+    pub keys: u64,
     pub(crate) bytes: u64,
 }
 
 impl Totals {
     pub(crate) fn add(&mut self, record: &Record) {
         self.records += u64::from(record.is_last());
+        self.keys += record.key_count();
         self.bytes += record.bytes() as u64;
     }
 }
@@ -336,9 +339,9 @@ impl<R: Read> Reader<R> {
         if !self.open.is_empty() {
             return Err(Defect::Damaged(start, "the last part of a collection is missing"));
         }
-        let (totals, scanned) =
+        let (records, bytes, scanned) =
             decode_trailer(trailer).ok_or(Defect::Damaged(start, "the trailer is invalid"))?;
-        if totals != self.totals {
+        if (records, bytes) != (self.totals.records, self.totals.bytes) {
             return Err(Defect::Damaged(start, "the trailer's counts do not match the records"));
         }
         if !covers_all_slots(&scanned) {
@@ -350,7 +353,7 @@ impl<R: Read> Reader<R> {
         }
         Ok(Summary {
             header: self.header,
-            totals,
+            totals: self.totals,
             id: self.blocks.checksum,
             file_bytes,
             is_consistent: self.is_consistent,
@@ -446,15 +449,17 @@ fn decode_header(mut payload: Bytes) -> Option<Header> {
     is_valid.then_some(Header { cluster, history, created_ms })
 }
 
-fn decode_trailer(mut payload: Bytes) -> Option<(Totals, Vec<SlotRange>)> {
-    let totals = Totals { records: payload.try_get_u64_le().ok()?, bytes: payload.try_get_u64_le().ok()? };
+/// Returns the number of stored keys, their bytes, and the scanned slots.
+fn decode_trailer(mut payload: Bytes) -> Option<(u64, u64, Vec<SlotRange>)> {
+    let records = payload.try_get_u64_le().ok()?;
+    let bytes = payload.try_get_u64_le().ok()?;
     let mut scanned = Vec::new();
     while !payload.is_empty() {
         let first = payload.try_get_u16_le().ok()?;
         let last = payload.try_get_u16_le().ok()?;
         scanned.push(SlotRange { first: Slot(first), last: Slot(last) });
     }
-    Some((totals, scanned))
+    Some((records, bytes, scanned))
 }
 
 /// Whether each range starts where the previous one ended, from the first slot to the last.

@@ -185,7 +185,7 @@ fn continues(before: &PartitionMap, after: &PartitionMap) -> bool {
 
 /// Formats totals, such as `1000 keys (1.5 MiB)`.
 pub fn describe(totals: Totals) -> String {
-    format!("{} ({})", output::count(totals.records, "key"), units::about(totals.bytes))
+    format!("{} ({})", output::count(totals.keys, "key"), units::about(totals.bytes))
 }
 
 /// When the backup was taken, in UTC.
@@ -200,7 +200,7 @@ pub fn shape(summary: &Summary, elapsed: Duration) -> BackupJson {
         cluster: summary.header.cluster.to_string(),
         created: created(summary),
         consistent: summary.is_consistent,
-        keys: summary.totals.records,
+        keys: summary.totals.keys,
         bytes: summary.totals.bytes,
         file_bytes: summary.file_bytes,
         seconds: elapsed.as_secs_f64(),

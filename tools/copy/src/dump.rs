@@ -178,7 +178,7 @@ struct Tally {
 
 impl Tally {
     fn add(&mut self, record: &Record) {
-        self.keys += u64::from(record.is_last());
+        self.keys += record.key_count();
         self.bytes += record.bytes() as u64;
     }
 

@@ -86,6 +86,17 @@ impl Record {
         self.part.as_ref().is_none_or(|part| part.is_last)
     }
 
+    /// Whether the key belongs to the store itself, like those of scripts, function libraries and deliveries.
+    pub(crate) fn is_internal(&self) -> bool {
+        Database::showing(&self.key).is_none()
+    }
+
+    /// What the record adds to a reported number of keys. As in `DBSIZE`, a collection counts once, and an internal key does
+    /// not count.
+    pub(crate) fn key_count(&self) -> u64 {
+        u64::from(self.is_last() && !self.is_internal())
+    }
+
     /// The bytes of the key, and of the value or the rows.
     pub(crate) fn bytes(&self) -> usize {
         let rows = |part: &Part| part.rows.iter().map(|row| row.subkey.len() + row.value.len()).sum();

@@ -47,8 +47,22 @@ fn defect_with(offset: usize, byte: u8) -> String {
 fn the_writer_reproduces_the_golden_file_and_the_reader_recovers_its_records() {
     let (file, summary) = write(&golden_records(), ranges(2)).unwrap();
     assert_eq!(file, GOLDEN);
-    assert_eq!(summary.totals, Totals { records: 3, bytes: 18 });
+    assert_eq!(summary.totals, Totals { records: 3, keys: 3, bytes: 18 });
     assert_eq!(read(GOLDEN).unwrap(), (golden_records(), summary));
+}
+
+#[test]
+fn internal_keys_count_in_the_trailer_but_are_not_reported() {
+    let keys = [
+        "a",
+        "{haystack.db01.fa}a",
+        "{haystack.db:functions}",
+        "{haystack}.script.0",
+        "{haystack.claims.a}q",
+    ];
+    let (file, summary) = write(&keys.map(|key| record(key.as_bytes(), b"")), ranges(1)).unwrap();
+    assert_eq!((summary.totals.records, summary.totals.keys), (5, 2));
+    assert_eq!(read(&file).unwrap().1, summary);
 }
 
 #[test]

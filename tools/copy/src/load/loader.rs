@@ -294,9 +294,9 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
             Outcome::Drafted => drop(self.collections.open.insert(record.key.clone(), all)),
             Outcome::Written { .. } => {
                 self.report.lines += all.lines;
-                self.report.continuations += all.lines - 1;
+                self.report.keys += record.key_count();
                 self.report.bytes += all.bytes;
-                self.report.expiring += u64::from(record.ttl_ms.is_some());
+                self.report.expiring += record.ttl_ms.map_or(0, |_| record.key_count());
             }
             Outcome::Kept | Outcome::Skipped => {}
             Outcome::Invalid(problem) => self.refuse(number, 0, &not_loaded(problem), false),

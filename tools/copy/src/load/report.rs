@@ -17,9 +17,9 @@ pub(crate) const BAD_LINES_LISTED: usize = 100;
 pub(crate) struct Report {
     /// The number of records written.
     pub(crate) lines: u64,
-    /// Written lines that continue a collection, and so add no key.
+    /// The written keys that clients see.
     #[serde(skip)]
-    pub(crate) continuations: u64,
+    pub(crate) keys: u64,
     /// The number of those that have a time to live.
     pub(crate) expiring: u64,
     /// The size of their keys and values.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use haystack_client::{Connection, Error, Refusal};
 
 use super::chunks::Chunks;
+use super::fields::Revivals;
 use super::selection::{Expiries, Selection};
 use crate::backup::{Source, Summary, Totals};
 use crate::context::Context;
@@ -41,7 +42,7 @@ pub fn write_all(
     let mut writer = Writer::for_backup(Mode::InPlace).at_level_of(context)?;
     writer.unacked = is_origin.then(Unacked::default);
     let (sender, receiver) = sync_channel(BATCHES);
-    let mut progress = Progress { meter: Meter::new(), total: summary.totals.records };
+    let mut progress = Progress { meter: Meter::new(), total: summary.totals.keys };
     let (report, read) = thread::scope(|scope| {
         let reader = scope.spawn(move || read(chunks, selection, resumed, interrupted, &sender));
         let report = Loader::new(connection, receiver, &mut progress).in_bundles().run(&mut writer);
@@ -71,6 +72,7 @@ fn read(
 ) -> Result<(Totals, Expiries), Failure> {
     let mut written = Totals::default();
     let mut expiries = Expiries::default();
+    let mut revivals = Revivals::default();
     while let Some(chunk) = chunks.next()? {
         let mut records = chunk.into_iter();
         while records.len() > 0 {
@@ -84,10 +86,12 @@ fn read(
                 && let Some(mut record) = records.next()
             {
                 let has_expired = selection.has_expired(&record);
-                expiries.expired += u64::from(has_expired && record.is_last());
+                if revivals.note(selection, &record) || has_expired {
+                    expiries.expired += record.key_count();
+                }
                 if !(has_expired && selection.drops_expired) {
                     written.add(&record);
-                    expiries.expiring += u64::from(record.ttl_ms.is_some() && record.is_last());
+                    expiries.expiring += record.ttl_ms.map_or(0, |_| record.key_count());
                 } else if resumed && record.is_last() {
                     // An earlier run of the restore may have written this expired key. An empty value that expires at
                     // once removes it.
@@ -118,7 +122,6 @@ impl Watcher for Progress {
     fn bad(&mut self, _: u64, _: &str) {}
 
     fn progress(&mut self, report: &Report, _: Duration) {
-        self.meter
-            .show(|| format!("restored {} of {} keys", report.lines - report.continuations, self.total));
+        self.meter.show(|| format!("restored {} of {} keys", report.keys, self.total));
     }
 }

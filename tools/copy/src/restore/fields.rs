@@ -4,8 +4,9 @@
 //! no other fields would even replace a live key.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
+use haystack_wire::layout::part::Part;
 use haystack_wire::message::data::Expiry;
 
 use super::selection::Selection;
@@ -38,10 +39,7 @@ impl Pruner {
         }
         let end = part.end();
         let age_ms = selection.age_ms();
-        part.rows.retain(|row| {
-            let ttl_ms = part.deadlines.get(&row.subkey).and_then(|expiry| expiry.new_ttl_ms());
-            ttl_ms.is_none_or(|ms| ms > age_ms)
-        });
+        part.rows.retain(|row| !has_expired(part.deadlines.get(&row.subkey), age_ms));
         part.deadlines.retain(|_, expiry| expiry.new_ttl_ms() > Some(age_ms));
         part.offset = part.offset.saturating_sub(self.dropped.remove(&record.key[..]).unwrap_or(0));
         if !part.is_last {
@@ -60,6 +58,42 @@ pub(super) fn prune_again(selection: &Selection<'_>, record: Record) -> Option<R
         return Some(record);
     }
     Pruner::default().prune(selection, Cow::Owned(record)).map(Cow::into_owned)
+}
+
+/// Finds the keys that only `--keep-expired` brings back. Takes the records of one pass through a backup, in order.
+#[derive(Default)]
+pub(super) struct Revivals {
+    /// The hashes that lack their last part, and whose fields so far have all expired.
+    expired: HashSet<Vec<u8>>,
+}
+
+impl Revivals {
+    /// Returns whether the record completes a key that is restored although it has expired, or all its fields have.
+    pub(super) fn note(&mut self, selection: &Selection<'_>, record: &Record) -> bool {
+        if selection.drops_expired {
+            return false;
+        }
+        let lacks_live_fields = record.part.as_ref().is_some_and(|part| {
+            // A stream can exist without any rows.
+            let may_lack =
+                if part.offset == 0 { !part.rows.is_empty() } else { self.expired.remove(&record.key[..]) };
+            may_lack && has_only_expired_fields(selection, part)
+        });
+        if lacks_live_fields && !record.is_last() {
+            self.expired.insert(record.key.to_vec());
+        }
+        record.is_last() && (lacks_live_fields || selection.has_expired(record))
+    }
+}
+
+fn has_only_expired_fields(selection: &Selection<'_>, part: &Part) -> bool {
+    let age_ms = selection.age_ms();
+    part.rows.iter().all(|row| has_expired(part.deadlines.get(&row.subkey), age_ms))
+}
+
+/// Whether a field with this deadline has expired once its backup is `age_ms` old.
+fn has_expired(deadline: Option<&Expiry>, age_ms: u64) -> bool {
+    deadline.and_then(|expiry| expiry.new_ttl_ms()).is_some_and(|ms| ms <= age_ms)
 }
 
 #[cfg(test)]
@@ -132,6 +166,22 @@ mod tests {
         assert!(selection.drops(&again(hash(&["xx"]).remove(0))));
         let parts = hash(&["xx", "xp"]);
         assert_eq!(Vec::from_iter(parts.iter().cloned().map(again)), parts);
+    }
+
+    #[test]
+    fn a_kept_hash_counts_as_expired_once_if_all_its_fields_are() {
+        let revived = |parts: &[&str]| {
+            let mut revivals = Revivals::default();
+            let count = hash(parts).iter().filter(|record| revivals.note(&selection(false), record)).count();
+            assert!(revivals.expired.is_empty());
+            count
+        };
+        for parts in [&["xx"][..], &["xx", "x"], &["x", ""]] {
+            assert_eq!(revived(parts), 1, "{parts:?}");
+        }
+        for parts in [&["xl"][..], &["p", "x"], &["x", "p"], &["x", "l", "x"]] {
+            assert_eq!(revived(parts), 0, "{parts:?}");
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use haystack_wire::internal::unacked_queue;
 
 use super::chunks::Chunks;
 use super::conflicts::Conflicts;
-use super::fields::prune_again;
+use super::fields::{Revivals, prune_again};
 use super::queues::Queues;
 use super::selection::{Expiries, Selection};
 use crate::backup::{Source, Summary};
@@ -23,7 +23,7 @@ use crate::writer::{LACKS_FIELD_EXPIRY, Mode, Outcome, Writer};
 const BATCH_RECORDS: usize = 1024;
 const RESERVED: &str = "this name is reserved; choose another --suffix";
 
-/// Counts the keys by outcome.
+/// Counts the keys that clients see, by outcome.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     /// Keys written, whether or not the key existed.
@@ -39,6 +39,10 @@ pub(super) struct Tally {
     pub(super) has_unacked: bool,
     /// Records that may or may not have been written.
     pub(super) unknown: u64,
+    /// Whether any key was written, even an internal one.
+    pub(super) has_written: bool,
+    /// Whether any key, even an internal one, has an unknown outcome.
+    pub(super) has_unknown: bool,
     pub(super) expiries: Expiries,
     /// The first key that the cluster cannot take, and the reason. The other keys are still written.
     pub(super) refused: Option<(Bytes, String)>,
@@ -56,6 +60,7 @@ pub(super) struct Merge<'a> {
     overwrites: bool,
     writer: Writer,
     queues: Queues,
+    revivals: Revivals,
     meter: Meter,
     tally: Tally,
 }
@@ -76,6 +81,7 @@ impl<'a> Merge<'a> {
             overwrites,
             writer,
             queues: Queues::default(),
+            revivals: Revivals::default(),
             meter: Meter::new(),
             tally: Tally::default(),
         })
@@ -131,7 +137,7 @@ impl<'a> Merge<'a> {
             }
             let batch = records.by_ref().take(BATCH_RECORDS).filter_map(|it| prune_again(self.selection, it));
             let (dropped, batch): (Vec<_>, Vec<_>) = batch.partition(|record| self.selection.drops(record));
-            self.tally.expiries.expired += dropped.iter().filter(|record| record.is_last()).count() as u64;
+            self.tally.expiries.expired += dropped.iter().map(Record::key_count).sum::<u64>();
             let (skipped, batch): (Vec<_>, Vec<_>) =
                 batch.into_iter().partition(|record| self.queues.skips(&record.key));
             skipped.iter().filter(|record| record.is_last()).for_each(|unacked| self.skip(unacked));
@@ -165,20 +171,26 @@ impl<'a> Merge<'a> {
 
     fn count(&mut self, record: Record, outcome: Outcome) {
         let tally = &mut self.tally;
-        tally.unknown += u64::from(matches!(outcome, Outcome::Unknown(..)));
+        // A collection has one outcome that counts, which need not be that of its last part.
+        let keys = u64::from(!record.is_internal());
+        let is_revived = self.revivals.note(self.selection, &record);
+        if matches!(outcome, Outcome::Unknown(..)) {
+            tally.has_unknown = true;
+            tally.unknown += keys;
+        }
         tally.conflicts.note(&record, &outcome);
         match outcome {
             Outcome::Written { existed } => {
-                let is_revived = !self.selection.drops_expired && self.selection.has_expired(&record);
                 self.queues.note_written(&record.key);
-                tally.restored += 1;
-                tally.overwritten += u64::from(existed);
-                tally.expiries.expiring += u64::from(record.ttl_ms.is_some());
-                tally.expiries.expired += u64::from(is_revived);
+                tally.has_written = true;
+                tally.restored += keys;
+                tally.overwritten += keys * u64::from(existed);
+                tally.expiries.expiring += keys * u64::from(record.ttl_ms.is_some());
+                tally.expiries.expired += keys * u64::from(is_revived);
             }
             Outcome::Kept => {
                 self.queues.note_kept(&record.key);
-                tally.kept += 1;
+                tally.kept += keys;
             }
             Outcome::Drafted | Outcome::Skipped | Outcome::NotSent => {}
             Outcome::Invalid(reason) => _ = tally.refused.get_or_insert((record.key, reason)),

@@ -81,11 +81,13 @@ pub fn restore_prefix(
     context: &Context,
 ) -> Result<Exit, Failure> {
     let mut matched = 0;
+    let mut has_match = false;
     let mut has_expiring = false;
     let mut queues = BTreeSet::new();
     let summary = source.verify(|record| {
         if selection.matches(record) {
-            matched += u64::from(record.is_last());
+            has_match = true;
+            matched += record.key_count();
             has_expiring |= record.ttl_ms.is_some() || record.has_deadlines();
             queues.extend(
                 unacked_queue(&record.key).filter(|_| holds_unacked(record)).map(Bytes::copy_from_slice),
@@ -95,13 +97,13 @@ pub fn restore_prefix(
     let name = source.name();
     let prefix = quoted(selection.prefix);
     let database = selection.db.map(|db| format!(" in database {}", db.number())).unwrap_or_default();
-    if matched == 0 && selection.prefix.is_empty() {
+    if !has_match && selection.prefix.is_empty() {
         return Err(Failure::new(
             Exit::No,
             format!("{name} has no keys{database}. Check --db, or use another backup"),
         ));
     }
-    if matched == 0 {
+    if !has_match {
         let is_glob = selection.prefix.iter().any(|byte| b"*?[".contains(byte));
         let advice = if is_glob {
             "A prefix is not a glob"
@@ -135,7 +137,7 @@ pub fn restore_prefix(
 
     let Tally { restored, overwritten, kept, skipped, unknown, expiries, .. } = tally;
     let dropped = if selection.drops_expired { expiries.expired } else { 0 };
-    let remaining = matched.saturating_sub(restored + kept + skipped + unknown + dropped);
+    let remaining = matched.saturating_sub(restored + kept + unknown + dropped);
     let elapsed = now() - start;
     say(&format!(
         "restored {restored} of {} with prefix {prefix}{database} from {name} in {:.2} s",
@@ -155,7 +157,8 @@ pub fn restore_prefix(
         say(JOBS_RETURN);
     }
     let expiry = selection.report(expiries);
-    let failure = if remaining + unknown > 0 || tally.stop.is_some() || tally.defect.is_some() {
+    // The counts alone would miss an internal key that was not written.
+    let failure = if remaining > 0 || !tally.is_complete {
         let left = format!("{} not written, and {unknown} with an unknown outcome", count(remaining, "key"));
         Some(unfinished(&cause(&tally, context), [&tally, &copies], &left))
     } else if matches!(existing, Existing::Copy(_)) {
@@ -174,7 +177,7 @@ pub fn restore_prefix(
             matched,
             restored,
             overwritten,
-            kept: kept + skipped,
+            kept,
             conflicts: conflicts.total(),
             conflicting_keys: conflicts.to_json(),
             copied: copies.restored,
@@ -266,9 +269,9 @@ fn cause(tally: &Tally, context: &Context) -> Failure {
 
 fn unfinished(cause: &Failure, tallies: [&Tally; 2], left: &str) -> Failure {
     // After a partial restore, avoid exit statuses 3 and 5, which mean that nothing was changed.
-    let is_partial = tallies.iter().any(|tally| tally.restored > 0)
+    let is_partial = tallies.iter().any(|tally| tally.has_written)
         && matches!(cause.exit, Exit::Refused | Exit::Unreachable);
-    let is_unknown = tallies.iter().any(|tally| tally.unknown > 0);
+    let is_unknown = tallies.iter().any(|tally| tally.has_unknown);
     let message =
         format!("the restore is NOT complete: {}\n{left}. Run the same command again", cause.message);
     Failure::new(if is_partial || is_unknown { Exit::Unknown } else { cause.exit }, message)

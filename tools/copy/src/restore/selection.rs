@@ -108,8 +108,10 @@ impl<'a> Selection<'a> {
                 "dropped {keys} that expired in the {age} since the backup; {} will expire at the original time",
                 count(expiring, "key")
             ));
-        } else if expiring > 0 {
-            say(&will_expire(expiring));
+        } else if expiring + expired > 0 {
+            if expiring > 0 {
+                say(&will_expire(expiring));
+            }
             say(&format!("{keys} would have expired in the {age} since the backup"));
         }
         let dropped = if self.drops_expired { expired } else { 0 };

@@ -158,7 +158,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     let expiry = selection.report(expiries);
     if context.json {
         let backup = shape(&summary, elapsed);
-        output::json(&RestoreJson { backup, expiry, resumed, restored: written.records })?;
+        output::json(&RestoreJson { backup, expiry, resumed, restored: written.keys })?;
     }
     Ok(Exit::Done)
 }

@@ -84,7 +84,7 @@ fn every_type_survives_a_dump_a_backup_and_a_salvage() {
     let dir = tempfile::tempdir().unwrap();
     let frozen = dir.path().join("frozen").display().to_string();
     ok(&source, &format!("backup {frozen}"));
-    assert_eq!(source.ask(&["backup", "--verify", &frozen])["keys"], 12);
+    assert_eq!(source.ask(&["backup", "--verify", &frozen])["keys"], 11);
     source.stop("n1");
     let (status, salvaged, _) = outcome(&["storage", "salvage", source.state_dir("n1").to_str().unwrap()]);
     assert!(status == 0 && flatten(&salvaged) == expected);
@@ -116,7 +116,7 @@ fn every_type_survives_a_dump_a_backup_and_a_salvage() {
     assert_eq!(call::<u64>(&mut redis, "LLEN large-list"), LARGE + 1);
     assert_eq!(restore("--prefix large-l --overwrite"), [1, 0, 1]);
     assert_eq!(call::<u64>(&mut redis, "LLEN large-list"), LARGE);
-    assert_eq!((restore("--prefix= --db 1"), restore("--prefix queue")), ([1, 1, 0], [2, 2, 0]));
+    assert_eq!((restore("--prefix= --db 1"), restore("--prefix queue")), ([1, 1, 0], [1, 1, 0]));
     assert_eq!(drafts(&target), 0);
 }
 

@@ -21,7 +21,7 @@ pub(super) struct Stored {
 /// A name such as `2027-01-31T030412.345Z_1a2b3c4d_1500-keys`. Names sort by time.
 pub(super) fn name(summary: &Summary, omission: &Omission) -> String {
     let time = created(summary).replace(':', "");
-    format!("{time}_{}_{}{}-keys", summary.header.cluster.short(), omission.label(), summary.totals.records)
+    format!("{time}_{}_{}{}-keys", summary.header.cluster.short(), omission.label(), summary.totals.keys)
 }
 
 /// The short ID of the cluster and the number of keys, if this is the name of a backup.

@@ -118,9 +118,29 @@ fn a_restore_leaves_out_the_fields_that_have_expired_since_the_backup() {
 
     call::<()>(&mut ours, "FLUSHALL");
     let report = restore("--keep-expired");
-    assert_eq!([&report["restored"], &report["dropped"]], [4, 0]);
+    assert_eq!([&report["restored"], &report["dropped"], &report["expired"]], [4, 0, 2]);
     assert_eq!(lengths(&mut ours), [2, LARGE, 4, LARGE]);
     assert!((2 * HOUR..=3 * HOUR).contains(&call::<[i64; 1]>(&mut ours, "HTTL some FIELDS 1 1")[0]));
+}
+
+#[test]
+fn the_reported_counts_of_keys_leave_out_internal_keys() {
+    let [(source, mut theirs), (target, _)] = [(); 2].map(|()| with_redis_port(&[]));
+    set_fields(&mut theirs, "hash", 2, |_| Some(("EX", HOUR)));
+    call::<()>(&mut theirs, "SCRIPT LOAD return");
+    let library = "#!lua name=library\nredis.register_function('f', function() return 1 end)";
+    redis::cmd("FUNCTION").arg(("LOAD", library)).exec(&mut theirs).unwrap();
+    let dumped = source.order(&["dump"]);
+    assert!(dumped.contains("dumped 1 keys"), "{dumped}");
+
+    let file = restore::backup(&source);
+    let (report, said) = restore::restore(&target, "", &file, 0);
+    assert_eq!([&report["keys"], &report["restored"]], [1, 1]);
+    assert!(said.contains("restored 1 key "), "{said}");
+    let report = restore::restore(&target, "--prefix=", &file, 0).0;
+    assert_eq!([&report["matched"], &report["kept"], &report["remaining"]], [1, 1, 0]);
+    let report = restore::restore(&target, "--prefix= --overwrite --yes", &file, 0).0;
+    assert_eq!([&report["restored"], &report["overwritten"]], [1, 1]);
 }
 
 #[test]
