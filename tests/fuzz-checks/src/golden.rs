@@ -19,6 +19,8 @@ use std::io::Read as _;
 use flate2::read::GzDecoder;
 use haystack_core::directory::identity_file::IdentityRecord;
 use haystack_core::storage::{self, Claim, IDENTITY};
+use haystack_wire::ids::{LogIndex, SessionId};
+use haystack_wire::message::access::{Ownership, Principal};
 use haystack_wire::message::rows::Index;
 use haystack_wire::message::shared::SharedConfig;
 
@@ -180,6 +182,47 @@ fn golden_state_directory_of_level_7_opens_with_caches_evictions_and_settings() 
             0xb47f00b82e0f17a3d51588b550356e53,
             0xaedd7d1d5b69b98064bd59f7479474ca,
             0xe033a45101d29abd4dcc996f526b0eeb
+        ]
+    );
+}
+
+/// The Redis port shows neither the owners of sessions nor a field that has expired since.
+#[test]
+fn golden_state_directory_of_level_9_opens_with_owned_sessions_and_deadlines() {
+    let mut disk = MemoryDisk::read_golden("format-1-level-9");
+    unpack(&mut disk);
+    assert!(storage::claim(&mut disk, Claim::Moved).unwrap());
+    let opened = open(&mut disk, 0).unwrap();
+    assert_eq!(opened.notices, []);
+    assert_eq!(opened.stored.metadata().peers.mode.level.number(), 9);
+
+    let mut digests = Vec::new();
+    let mut sessions_of_users = 0;
+    for mut image in opened.stored.replicas {
+        image.apply_all();
+        digests.push(image.machine.digest());
+        let Some(store) = image.machine.store() else { continue };
+        let hash = if image.view.group.0 == 1 { b"{b}fields" } else { b"{a}fields" };
+        // Each round wrote two fields with a deadline and two without. The last field is `fleeting`.
+        // A deadline takes two rows.
+        let rows =
+            [Index::Names, Index::Deadlines].map(|index| store.collections().rows_of(hash, index).count());
+        assert_eq!(rows, [9, 10]);
+        sessions_of_users += (0..image.log.vote().len.0)
+            .map(|position| {
+                store.session_owner(SessionId { group: image.view.group, index: LogIndex(position) })
+            })
+            .filter(|owner| matches!(owner, Some(Ownership::Owner(Principal::User(_)))))
+            .count();
+    }
+    // The holders of two locks, and a waiter for each.
+    assert_eq!(sessions_of_users, 4);
+    assert_eq!(
+        digests,
+        [
+            0x6ba1c2694bfac6273bd92be96f8590ba,
+            0x495c4e1ac6c4fc4b791a92425ec15c58,
+            0x4080bf8faf05487b907b41a69c57780a
         ]
     );
 }

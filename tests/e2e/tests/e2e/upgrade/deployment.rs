@@ -30,6 +30,11 @@ pub(super) fn golden(name: &str) -> String {
     String::from_utf8(unpack(&root().join("tests/e2e/golden").join(name))).unwrap()
 }
 
+/// The dump of the release that introduced a feature level.
+pub(super) fn golden_dump(level: Level) -> String {
+    golden(&format!("dumps/level-{level}.gz"))
+}
+
 pub(super) struct Deployment {
     pub(super) cluster: Cluster,
     pub(super) records: Records,
@@ -57,7 +62,7 @@ impl Deployment {
         deployment.ports.keys().for_each(|name| deployment.cluster.start(name));
         let ctl = release.ctl(&deployment.cluster);
         ctl.ok("wait --ready");
-        ctl.run("load -", &golden(&format!("dumps/{}.gz", release.commit)), 0);
+        ctl.run("load -", &golden_dump(release.level), 0);
         // These records have versions, which an upgrade must keep.
         deployment.records = Records::parse(&ctl.ok("dump --json"));
         ctl.ok("rolling-check --wait");
@@ -78,7 +83,17 @@ impl Deployment {
 
     /// A connection to a node's Redis port, unless the node refuses clients or some partition does not answer.
     pub(super) fn try_connect(&self, name: &str) -> Option<Connection> {
-        let client = redis::Client::open(format!("redis://{}", self.ports[name])).unwrap();
+        Self::try_url(&format!("redis://{}", self.ports[name]))
+    }
+
+    /// Waits until a node serves a user in a database. `login` has the form `USER:PASSWORD`.
+    pub(super) fn log_in(&self, name: &str, login: &str, db: u8) -> Connection {
+        let url = format!("redis://{login}@{}/{db}", self.ports[name]);
+        poll(&format!("{name} to accept the login"), || Self::try_url(&url))
+    }
+
+    fn try_url(url: &str) -> Option<Connection> {
+        let client = redis::Client::open(url).unwrap();
         let mut redis = client.get_connection().ok()?;
         redis.set_read_timeout(Some(TIMEOUT)).unwrap();
         query::<u64>(&mut redis, "DBSIZE").is_ok().then_some(redis)

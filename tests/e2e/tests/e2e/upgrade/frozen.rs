@@ -1,6 +1,8 @@
 //! This tree's daemons serve the state directories and dumps that the releases wrote. `daemon/core/tests/golden/README.md`
 //! describes those files.
 
+mod level_9;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +10,7 @@ use std::process::Command;
 use haystack_e2e::{binary, poll, root, text};
 use haystack_wire::level::Level;
 
-use super::deployment::{Deployment, golden, unpack};
+use super::deployment::{Deployment, golden, golden_dump, unpack};
 use super::records::Records;
 use super::{NODES, query};
 
@@ -250,9 +252,9 @@ fn level_8_serves() {
     deployment.await_level(Level::OLDEST);
 }
 
-/// Loads the dump of the release with this commit.
-fn check_dump(commit: &str) {
-    let dump = golden(&format!("dumps/{commit}.gz"));
+/// Loads the dump of the release that introduced this level.
+fn check_dump(level: u32) {
+    let dump = golden_dump(Level::new(level));
     let mut deployment = Deployment::new(binary("haystackd"), 1, &["--partitions=2", "--durable=false"]);
     deployment.cluster.start_all();
     deployment.ctl().run("load -", &dump, 0);
@@ -262,31 +264,31 @@ fn check_dump(commit: &str) {
 
 #[test]
 fn the_dumps_of_both_releases_0_1_0_load_whole() {
-    check_dump("98c348f");
-    check_dump("1e7061b");
+    check_dump(1);
+    check_dump(3);
 }
 
 #[test]
 fn the_dump_of_0_2_0_loads_whole() {
-    check_dump("d7e3f3a");
+    check_dump(4);
 }
 
 #[test]
 fn the_dump_of_0_3_0_loads_whole() {
-    check_dump("8938c01");
+    check_dump(5);
 }
 
 #[test]
 fn the_dump_of_0_4_0_loads_whole() {
-    check_dump("329df6c");
+    check_dump(6);
 }
 
 #[test]
 fn the_dump_of_0_5_0_loads_whole() {
-    check_dump("c14dc77");
+    check_dump(7);
 }
 
 #[test]
 fn the_dump_of_0_6_0_loads_whole() {
-    check_dump("27b3aa2");
+    check_dump(8);
 }

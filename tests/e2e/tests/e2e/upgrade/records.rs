@@ -10,12 +10,19 @@ use serde_json::{Value, json};
 
 use super::{HOUR_MS, REGISTER_PREFIX};
 
+/// The start of the keys that hold function libraries. Dumps have them, but Redis clients do not see them.
+const REGISTRY_PREFIX: &str = "{haystack.db:functions}";
+
 /// A database and a key in it.
 type Name = (u64, Vec<u8>);
 
-/// Each key's JSON record without its name. The parts of a collection are joined, and binary strings are `{"b64": ...}`.
 #[derive(Debug, Default)]
-pub(super) struct Records(BTreeMap<Name, Value>);
+pub(super) struct Records {
+    /// Each key's JSON record without its name. The parts of a collection are joined, and binary strings are `{"b64": ...}`.
+    keys: BTreeMap<Name, Value>,
+    /// The most time that the cluster may have deducted from each time to live before the test began.
+    pub(super) outage_ms: u64,
+}
 
 /// Decodes a string of a dump.
 fn bytes(string: &Value) -> Vec<u8> {
@@ -61,12 +68,18 @@ fn parse_line(line: &str) -> (Name, Value) {
     ((db, key), record)
 }
 
-/// Whether two times to live are both absent, or differ by no more than a test can take.
-fn is_same_ttl(found: Option<u64>, expected: Option<u64>) -> bool {
-    match (found, expected) {
-        (Some(found), Some(expected)) => found.abs_diff(expected) <= HOUR_MS,
-        _ => found == expected,
-    }
+/// The time to live of each field of a hash's record that has one.
+fn deadlines(record: &Value) -> BTreeMap<Vec<u8>, u64> {
+    let parse = |deadline: &Value| (bytes(&deadline["field"]), deadline["ttl_ms"].as_u64().unwrap());
+    items(&record["deadlines"]).map(parse).collect()
+}
+
+/// The same as [`deadlines`], as the Redis port reports it.
+fn served_deadlines(redis: &mut Connection, key: &[u8], record: &Value) -> BTreeMap<Vec<u8>, u64> {
+    let fields: Vec<Vec<u8>> = items(&record["elements"]).map(|pair| bytes(&pair[0])).collect();
+    let ttls: Vec<i64> =
+        redis::cmd("HPTTL").arg(key).arg("FIELDS").arg(fields.len()).arg(&fields).query(redis).unwrap();
+    fields.into_iter().zip(ttls).filter_map(|(field, ttl)| Some((field, ttl.try_into().ok()?))).collect()
 }
 
 fn label((db, key): &Name) -> String {
@@ -89,29 +102,52 @@ impl Records {
                 }
             }
         }
-        Self(records)
+        Self { keys: records, outage_ms: 0 }
+    }
+
+    /// Whether two times to live are both absent, or differ by no more than the outage and what a test can take.
+    fn is_same_ttl(&self, found: Option<u64>, expected: Option<u64>) -> bool {
+        match (found, expected) {
+            (Some(found), Some(expected)) => {
+                found <= expected + HOUR_MS && expected <= found + self.outage_ms + HOUR_MS
+            }
+            _ => found == expected,
+        }
+    }
+
+    /// Whether the fields of a record that have a time to live are those found, with the same times.
+    fn has_deadlines(&self, record: &Value, found: &BTreeMap<Vec<u8>, u64>) -> bool {
+        let expected = deadlines(record);
+        found.keys().eq(expected.keys())
+            && found.values().zip(expected.values()).all(|(a, b)| self.is_same_ttl(Some(*a), Some(*b)))
+    }
+
+    /// Accepts any version of a key of database 0.
+    pub(super) fn forget_version(&mut self, key: &str) {
+        self.keys.get_mut(&(0, key.into())).unwrap().as_object_mut().unwrap().remove("version");
     }
 
     /// Expects a string in database 0, of any version.
     pub(super) fn put(&mut self, key: &str, value: &str) {
-        self.0.insert((0, key.into()), json!({ "value": value }));
+        self.keys.insert((0, key.into()), json!({ "value": value }));
     }
 
     /// No longer expects a key of database 0.
     pub(super) fn delete(&mut self, key: &str) {
-        self.0.remove(&(0, key.into())).unwrap();
+        self.keys.remove(&(0, key.into())).unwrap();
     }
 
     /// Asserts that `dump --json` has exactly these records, with their versions where those are known.
     pub(super) fn assert_dumped(&self, dump: &str) {
         let found = Self::parse(dump);
-        let labels = |records: &Self| records.0.keys().map(label).collect::<Vec<_>>();
+        let labels = |records: &Self| records.keys.keys().map(label).collect::<Vec<_>>();
         assert_eq!(labels(&found), labels(self));
-        for ((name, expected), found) in self.0.iter().zip(found.0.values()) {
+        for ((name, expected), found) in self.keys.iter().zip(found.keys.values()) {
             let fields = [expected, found].into_iter().flat_map(|record| record.as_object().unwrap().keys());
             for field in fields {
                 let is_same = match field.as_str() {
-                    "ttl_ms" => is_same_ttl(found[field].as_u64(), expected[field].as_u64()),
+                    "ttl_ms" => self.is_same_ttl(found[field].as_u64(), expected[field].as_u64()),
+                    "deadlines" => self.has_deadlines(expected, &deadlines(found)),
                     "version" if expected[field].is_null() => true,
                     _ => found[field] == expected[field],
                 };
@@ -129,13 +165,16 @@ impl Records {
 
     /// Asserts that a Redis port serves these records, and no other keys in their databases.
     pub(super) fn assert_served(&self, redis: &mut Connection) {
-        let databases: BTreeSet<u64> = self.0.keys().map(|(db, _)| *db).collect();
+        let databases: BTreeSet<u64> = self.keys.keys().map(|(db, _)| *db).collect();
         // The connection ends up in database 0.
         for db in databases.into_iter().rev() {
             redis::cmd("SELECT").arg(db).exec(redis).unwrap();
             let mut listed: BTreeSet<Vec<u8>> = read(redis, "KEYS", b"*", "");
             listed.retain(|key| !key.starts_with(REGISTER_PREFIX.as_bytes()));
-            for (name @ (_, key), record) in self.0.iter().filter(|((of, _), _)| *of == db) {
+            for (name @ (_, key), record) in self.keys.iter().filter(|((of, _), _)| *of == db) {
+                if key.starts_with(REGISTRY_PREFIX.as_bytes()) {
+                    continue;
+                }
                 if let Some(digest) = key.strip_prefix(SCRIPT_PREFIX.as_bytes()) {
                     let returned: u64 = read(redis, "EVALSHA", digest, "0");
                     assert_eq!(record["value"], format!("return {returned}"));
@@ -145,7 +184,11 @@ impl Records {
                 assert!(has_contents(redis, key, record), "{} differs", label(name));
                 let ttl: i64 = read(redis, "PTTL", key, "");
                 let expected = record["ttl_ms"].as_u64();
-                assert!(is_same_ttl(ttl.try_into().ok(), expected), "PTTL {}: {ttl}", label(name));
+                assert!(self.is_same_ttl(ttl.try_into().ok(), expected), "PTTL {}: {ttl}", label(name));
+                if record["deadlines"].is_array() {
+                    let found = served_deadlines(redis, key, record);
+                    assert!(self.has_deadlines(record, &found), "HPTTL {}: {found:?}", label(name));
+                }
             }
             assert_eq!(listed, BTreeSet::new(), "unexpected keys in database {db}");
         }

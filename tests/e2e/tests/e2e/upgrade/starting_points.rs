@@ -3,7 +3,7 @@
 use haystack_e2e::{binary, poll};
 use haystack_wire::level::Level;
 
-use super::deployment::{Deployment, golden};
+use super::deployment::{Deployment, golden_dump};
 use super::records::Records;
 use super::{DURABLE, NODES, PREVIOUS, Release, V0_1, V0_4, V0_5, under_load};
 
@@ -236,7 +236,7 @@ fn check_backup_and_restore(from: &Release, dead: &[&str]) {
     let mut deployment = Deployment::new(binary("haystackd"), 3, DURABLE);
     deployment.cluster.start_all();
     deployment.ctl().read("restore -", &backup);
-    deployment.records = Records::parse(&golden(&format!("dumps/{}.gz", from.commit)));
+    deployment.records = Records::parse(&golden_dump(from.level));
     deployment.check_all();
     assert!(deployment.ctl().token() > last_token);
 }

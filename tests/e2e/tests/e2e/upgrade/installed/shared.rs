@@ -12,7 +12,7 @@ fn the_golden_backup_directories_set_up_new_clusters() {
     for level in [6, 7] {
         let dir = tempfile::tempdir().unwrap();
         let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/backup-level-{level}"));
-        let successor = check_successor(dir.path(), &backup, &backup.join("config/ca.crt"));
+        let (successor, _) = check_successor(dir.path(), &backup, &backup.join("config/ca.crt"));
         if level == 7 {
             assert!(successor.order(&["cache", "list"]).contains("cache/"));
             assert!(successor.order(&["config", "get"]).contains("repair_after = 7min"));
@@ -25,7 +25,7 @@ fn the_golden_backup_directories_set_up_new_clusters() {
 fn the_golden_backup_of_0_5_0_restores_every_type_and_founds_no_empty_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/backup-0.5.0");
-    let successor = check_successor(dir.path(), &backup, &backup.join("config/ca.crt"));
+    let (successor, _) = check_successor(dir.path(), &backup, &backup.join("config/ca.crt"));
     let dump = successor.order(&["dump"]);
     for record in include_str!("../../../../golden/backup-0.5.0.dump").lines() {
         assert!(dump.lines().any(|line| line == record), "{record} is not in:\n{dump}");
@@ -42,19 +42,41 @@ fn the_golden_backup_of_0_5_0_restores_every_type_and_founds_no_empty_cluster() 
     assert!(config.contains("bootstrap = \"restore\""), "{config}");
 }
 
+/// 0.7.0 wrote this directory, so never regenerate it. Its password file holds a salted hash, and `earlier` has a key.
+#[test]
+fn the_golden_backup_of_level_9_restores_a_confined_user_and_the_libraries() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/backup-level-9");
+    let (successor, host) = check_successor(dir.path(), &backup, &backup.join("config/ca.crt"));
+    let users = successor.order(&["user", "list"]);
+    assert!(users.contains("in db 5") && users.contains("and a key"), "{users}");
+    assert_eq!(query(&mut host.login(), "FCALL shared 1 kept"), Ok("shared value".to_owned()));
+
+    let mut earlier = host.connect(&host.resp, "earlier:golden-password-of-earlier").unwrap();
+    assert_eq!(query(&mut earlier, "SELECT 5"), Ok(()));
+    assert_eq!(query(&mut earlier, "FCALL own 1 stock"), Ok("own 2".to_owned()));
+}
+
 /// Sets up a new cluster in `dir` from a scheduled backup, and restores that. Applications trust `ca`.
-fn check_successor(dir: &Path, backup: &Path, ca: &Path) -> Cluster {
+fn check_successor(dir: &Path, backup: &Path, ca: &Path) -> (Cluster, Host) {
     // The arguments of `write_files` cannot have spaces, but the checkout's path can.
     std::os::unix::fs::symlink(backup, dir.join("backup")).unwrap();
     let backup = backup.to_str().unwrap();
     write_files(&binary("haystackctl"), dir, "init --redis --from backup --dir new 127.0.0.1");
+    // A password file is the operator's own addition to the config, which `init` does not copy.
+    let password = Path::new(backup).join("config/password");
+    if password.exists() {
+        let copy = dir.join("new/password");
+        fs::copy(password, &copy).unwrap();
+        fs::set_permissions(copy, fs::Permissions::from_mode(0o600)).unwrap();
+    }
     let mut successor = cluster(binary("haystackd"), 1, &dir.join("new"), &[]);
     let host = Host::new(&mut successor, "n1", &dir.join("new"), ca);
     successor.start_all();
     successor.order(&["restore", backup]);
     assert_eq!(query(&mut host.login(), "GET kept"), Ok("value".to_owned()));
     assert!(successor.order(&["user", "list"]).contains("earlier"));
-    successor
+    (successor, host)
 }
 
 #[test]
