@@ -66,10 +66,12 @@ pub fn take(asked: &Backup, signals: &Signals, context: &Context) -> Result<(Sum
     let name = destination.name.clone();
     let summary = fill(Job { asked, signals, context }, &mut destination)
         .map_err(|failure| destination.abandoned(failure))?;
-    if summary.totals.records == 0
+    // Scripts and libraries outlast a flush, so they do not show that the cluster still has its data.
+    let is_lost = |record: &Record| !record.is_internal() || summary.totals.records == 0;
+    if summary.totals.keys == 0
         && !asked.force
         && destination.temporary().is_some()
-        && holds_keys(&asked.file)
+        && holds_any(&asked.file, is_lost)
     {
         let problem = "the cluster has no keys, and the earlier backup in that file has some. Choose another name, or pass \
                        --force to replace it";
@@ -120,12 +122,12 @@ fn spool(job: Job<'_>, connection: &mut Connection, out: &mut dyn Write) -> Resu
     Ok(summary)
 }
 
-/// A backup that turns out to be damaged counts too, since part of it may be salvaged.
-fn holds_keys(file: &Path) -> bool {
+/// Whether a backup has such a record. One that turns out to be damaged counts too, since part of it may be salvaged.
+fn holds_any(file: &Path, matches: impl Fn(&Record) -> bool) -> bool {
     let Some(mut reader) = open_backup(file) else { return false };
     loop {
         match reader.next() {
-            Ok(Item::Records(records)) if records.is_empty() => {}
+            Ok(Item::Records(records)) if !records.iter().any(&matches) => {}
             Ok(Item::End(_)) => return false,
             _ => return true,
         }

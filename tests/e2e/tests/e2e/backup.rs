@@ -263,6 +263,8 @@ fn a_backup_without_keys_does_not_replace_one_with_keys() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("nightly");
     let file = path.to_str().unwrap();
+    // A flush would leave this key.
+    cluster.order(&["put", "{haystack.db:functions}", "libraries"]);
     for _ in 0..2 {
         cluster.order(&["backup", file]);
     }
