@@ -177,10 +177,8 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
     /// Writes a registry while no other record is in flight. The libraries that it lacks stay, as other keys do.
     fn load_registry(&mut self, tag: (u64, u64), record: &Record) {
         loop {
-            match self.merge_registry(record) {
-                Ok(flight) => self.strings.start(tag, flight, None),
-                Err(outcome) => self.strings.start(tag, put(record.clone()), Some(outcome)),
-            }
+            let (flight, outcome) = self.merge_registry(record.clone());
+            self.strings.start(tag, flight, outcome);
             while !self.strings.is_idle() {
                 self.strings.poll(WAIT);
             }
@@ -191,25 +189,26 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
         }
     }
 
-    /// The write of a registry merged with the stored one, on the condition that this is still the same.
-    fn merge_registry(&mut self, record: &Record) -> Result<Flight<'a>, Outcome> {
-        let mut merged = record.clone();
+    /// The write of a registry merged with the stored one, on the condition that this is still the same. If they cannot be
+    /// merged, it comes with its outcome.
+    fn merge_registry(&mut self, mut record: Record) -> (Flight<'a>, Option<Outcome>) {
         let condition = match self.strings.pipe.connection().get(&record.key) {
             // A key without the right to read may still write.
-            Err(Error::Refused(Refusal::Forbidden)) => return Ok(put(merged)),
-            Err(error) => return Err(Outcome::Failed(error)),
+            Err(Error::Refused(Refusal::Forbidden)) => return (put(record), None),
+            Err(error) => return (put(record), Some(Outcome::Failed(error))),
             Ok(None) => Test::Absent,
-            Ok(Some(stored)) => {
-                let (value, withdraws_code) =
-                    merge(&stored.value, &record.value).map_err(Outcome::Invalid)?;
-                merged.value = value;
-                self.has_replaced_functions |= withdraws_code;
-                Test::Version(stored.version)
-            }
+            Ok(Some(stored)) => match merge(&stored.value, &record.value) {
+                Ok((value, withdraws_code)) => {
+                    record.value = value;
+                    self.has_replaced_functions |= withdraws_code;
+                    Test::Version(stored.version)
+                }
+                Err(problem) => return (put(record), Some(Outcome::Invalid(problem))),
+            },
         };
-        let mut flight = Flight::new(Cow::Owned(merged), Stage::Transaction(Mode::Overwrite, &|ms| ms));
+        let mut flight = Flight::new(Cow::Owned(record), Stage::Transaction(Mode::Overwrite, &|ms| ms));
         flight.condition = Some(condition);
-        Ok(flight)
+        (flight, None)
     }
 
     fn take(&mut self, batch: Batch) {
