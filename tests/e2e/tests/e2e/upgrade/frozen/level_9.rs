@@ -87,9 +87,8 @@ fn check_filled(command: &str, file: &[u8]) {
     let mut deployment = Deployment::new(binary("haystackd"), 1, &["--partitions=2", "--durable=true"]);
     deployment.cluster.start_all();
     let ctl = deployment.ctl();
-    // The user comes first, since `user add` deletes the libraries under its name.
-    ctl.run("user add shop --db 5 --password-file -", PASSWORD, 0);
     ctl.read(command, file);
+    ctl.run("user add shop --db 5 --password-file - --keep-libraries", PASSWORD, 0);
     deployment.records = Records::parse(&golden_dump(Level::new(9)));
     deployment.check_all();
     check_functions(deployment);
