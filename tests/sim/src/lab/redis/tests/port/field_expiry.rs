@@ -44,8 +44,7 @@ fn a_field_is_seen_until_its_deadline_and_not_after_it() {
             "*2 :1 :1",
         );
         let end = store.now();
-        // Time passes until the next event, which may be 20 ms later in an idle cluster.
-        store.pass(start + 60 * MILLIS - store.now());
+        store.pass(start + 80 * MILLIS - store.now());
         check(redis, read, before);
         store.pass(end + 101 * MILLIS - store.now());
         check(redis, read, after);
@@ -285,26 +284,28 @@ fn a_mass_expiry_in_one_hash_does_not_hold_up_another() {
     assert!((2..4000).contains(&expired_fields(&store)), "{}", expired_fields(&store));
 }
 
+/// A field is due within every transaction, but the schedule removes fields only ten times per second. If that fails a commit,
+/// transactions take latches for a second. Each latch removes the due fields, and so fails its own `WATCH`.
 #[test]
 fn watch_succeeds_on_a_hash_whose_fields_expire_steadily() {
-    // A pause lasts until the next event. The timers of redelivery keep those close, and so the transactions short.
-    let store = Settings { is_durable: false, redelivery: Redelivery::Unread, ..Settings::single(1) }.start();
+    let store = Settings { is_durable: false, ..Settings::single(1) }.start();
     let redis = &mut store.raw(0);
     check(redis, "HSET h kept 0", ":1");
     let start = store.now() + SECONDS;
-    for at in 0..200 {
+    for at in 0..400 {
         set_fields(redis, "h", (start - store.now()) / MILLIS + 6 * at as u64, at..at + 1);
     }
     store.pass(start - store.now());
-    let has_committed = |_: &u32| {
+    let mut committed_at = start;
+    while store.now() < start + 2300 * MILLIS {
         check(redis, "WATCH h", "+OK");
         store.pass(12 * MILLIS);
         check(redis, "HGET h kept", "$1 0");
         check(redis, "MULTI; HSET h kept 0", "+QUEUED");
-        ask(redis, "EXEC") != "*-1"
-    };
-    let conflicts = 30 - (0..30).filter(has_committed).count() as u64;
-    // Only the schedule changes the hash, ten times per second.
-    let visits = (store.now() - start) / (100 * MILLIS) + 2;
-    assert!(conflicts <= visits && visits < 20 && is_any_scheduled(&store), "{conflicts} of {visits}");
+        if ask(redis, "EXEC") != "*-1" {
+            committed_at = store.now();
+        }
+        assert!(store.now() - committed_at < 1200 * MILLIS, "no commit since {committed_at}");
+    }
+    assert!(is_any_scheduled(&store));
 }

@@ -122,6 +122,11 @@ impl Lab {
 
     /// Moves the bytes of all connections, and runs the cluster through its next event.
     pub(super) fn step(&mut self) {
+        self.step_until(u64::MAX);
+    }
+
+    /// Like [`Self::step`], but stops at the time `end` if no event comes earlier.
+    pub(super) fn step_until(&mut self, end: u64) {
         let world = &mut self.sim.world;
         // Checking votes against the disks would take most of the time, and is the job of the tests of storage.
         world.disks.iter_mut().for_each(|disk| disk.ledger = None);
@@ -153,7 +158,7 @@ impl Lab {
         }
         self.sockets.retain(|_, socket| socket.id.is_some() || socket.client != ClientSide::Closed);
         let next = world.queue.next_time().filter(|_| !is_moving).unwrap_or(now);
-        self.sim.run(next.max(now + STEP_MIN)).unwrap_or_else(|violation| panic!("{violation}"));
+        self.sim.run(next.max(now + STEP_MIN).min(end)).unwrap_or_else(|violation| panic!("{violation}"));
     }
 
     /// Runs the cluster until a connection is ready, and returns it.

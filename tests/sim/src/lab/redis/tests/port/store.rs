@@ -230,11 +230,11 @@ impl Store {
         self.inspect(World::now)
     }
 
-    /// Lets at least this many nanoseconds pass.
+    /// Lets this many nanoseconds pass.
     pub(super) fn pass(&self, nanos: u64) {
         let end = self.now() + nanos;
         while self.now() < end {
-            self.lab.borrow_mut().step();
+            self.lab.borrow_mut().step_until(end);
         }
     }
 
