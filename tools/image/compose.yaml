@@ -6,7 +6,7 @@ services:
   # Applications keep their URL, redis://:PASSWORD@redis:6379. The image has a health check, so they can wait with
   #   depends_on: {redis: {condition: service_healthy}}
   redis:
-    image: stormy-haystack:0.7.0
+    image: stormy-haystack:0.8.0
     # Remove these two keys when you copy the service into another project.
     pull_policy: never
     build:
