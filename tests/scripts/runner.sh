@@ -131,9 +131,14 @@ collect() {
 
 # Runs the plan. A failure does not stop it, so that one run reports all failures.
 run_plan() {
-  local suite waiting=()
+  local suite other waiting=()
   results=()
   for suite in "${plan[@]}"; do
+    # Even at the lowest priority, other suites would compete for the disk, the caches and Cargo's locks.
+    if [ -n "$(field "$suite" alone)" ]; then
+      for other in "${waiting[@]}"; do collect "$other"; done
+      waiting=()
+    fi
     launch "$suite" || continue
     if [ -n "$(field "$suite" background)" ]; then waiting+=("$suite"); else collect "$suite"; fi
   done

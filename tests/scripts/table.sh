@@ -16,7 +16,7 @@ bad_table() {
 # Accepts the part of TOML that the table uses, so that running tests needs no other language.
 read_table() {
   local line suite='' long='' number=0 end='[[:space:]]*(#.*)?$'
-  local key='^(about|tiers|part_of|budget|privileges|packages|programs|after|directory|background|command) *= *'
+  local key='^(about|tiers|part_of|budget|privileges|packages|programs|after|directory|background|alone|command) *= *'
   while IFS= read -r line || [ -n "$line" ]; do
     number=$((number + 1))
     line=${line%$'\r'}
@@ -47,6 +47,8 @@ check_table() {
     [[ ${table[$suite.privileges]:-root} =~ ^(root|namespaces)$ ]] || bad_table ": [$suite]: privileges must be root or namespaces"
     [[ "${table[${table[$suite.part_of]:-$suite}.tiers]:-} " =~ ^((gate|full|release)\ )+$ ]] ||
       bad_table ": [$suite] needs tiers, such as \"gate\" or \"full release\", or must be part_of a suite that has them"
+    [[ -z ${table[$suite.alone]:-} || -z ${table[$suite.background]:-} ]] ||
+      bad_table ": [$suite] cannot run both alone and in the background"
     needed="${table[$suite.programs]:-} ${table[$suite.after]:-}"
     [[ -z ${table[$suite.programs]:-} || ${table[$suite.tiers]:-} != *release* ]] || needed+=' package'
     # The runner starts suites in the table's order, and does not wait for those in the background.
