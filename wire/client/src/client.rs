@@ -10,6 +10,7 @@ mod receiving;
 mod sending;
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::frame::Class;
@@ -239,6 +240,13 @@ impl Client {
             self.give_up(now, request);
         }
         self.transactions.give_up(now, id, &mut self.ops);
+    }
+
+    /// Adds `delay` to the deadline of each operation that still had time at `since`. This is for a driver whose own work
+    /// has kept it from sending and receiving since then.
+    pub fn postpone_deadlines(&mut self, since: Instant, delay: Duration) {
+        self.oversized.postpone_deadlines(since, delay);
+        self.ops.for_each(|entry| entry.op.postpone_deadline(since, delay));
     }
 
     /// Returns the next completed operation.

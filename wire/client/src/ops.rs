@@ -175,6 +175,19 @@ impl Op {
         if let Work::Large(run) = &mut self.work { Some(run) } else { None }
     }
 
+    /// Adds `delay` to the deadline, unless that had passed at `since`, as it has if the caller has given up. The timer
+    /// may stay as it is, since it is armed again if it fires early.
+    pub(super) fn postpone_deadline(&mut self, since: Instant, delay: Duration) {
+        if self.deadline <= since {
+            return;
+        }
+        // Such an operation has no retry. It would get one if its timer became due before its deadline.
+        if self.wake >= self.deadline {
+            self.wake += delay;
+        }
+        self.deadline += delay;
+    }
+
     /// Extends a large commit's deadline, unless its caller has given up.
     pub(super) fn note_progress(&mut self, now: Instant) {
         if let Some(timeout) = self.run().map(|run| run.timeout).filter(|_| now < self.deadline) {

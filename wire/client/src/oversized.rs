@@ -152,6 +152,11 @@ impl Oversized {
         None
     }
 
+    /// See [`Client::postpone_deadlines`](crate::Client::postpone_deadlines).
+    pub(super) fn postpone_deadlines(&mut self, since: Instant, delay: Duration) {
+        self.txns.values_mut().filter(|txn| since < txn.deadline).for_each(|txn| txn.deadline += delay);
+    }
+
     /// Keeps a transaction from sending further requests, and returns those in flight.
     pub(super) fn give_up(&mut self, now: Instant, id: OpId) -> Vec<OpId> {
         let Some(txn) = self.txns.get_mut(&id) else { return Vec::new() };

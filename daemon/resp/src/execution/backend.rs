@@ -520,6 +520,12 @@ impl Backend {
         }
     }
 
+    /// Gives this much more time to the requests that still had some at `since`.
+    pub(crate) fn postpone_deadlines(&mut self, since: Instant, delay: Duration) {
+        self.client.postpone_deadlines(since, delay);
+        self.large_edits.postpone(delay);
+    }
+
     /// When to call [`Self::start_large_edits`] next.
     pub(crate) fn next_large_edit(&self) -> Option<Instant> {
         self.large_edits.poll_timeout()

@@ -175,8 +175,12 @@ impl Cluster {
         let now = world.now();
         let clock = world.hosts[at].clock;
         let local = clock.at(now);
+        driver.threads.end_long_step(now, local);
         let mut datagrams = world.read_sockets(at, |socket, from, bytes| {
-            driver.threads.gateway(socket.0.into()).client().handle_datagram(local, from, bytes)
+            // A thread that computes loses its datagrams, as if its socket's buffer were full.
+            if !driver.threads.is_computing(socket.0.into()) {
+                driver.threads.gateway(socket.0.into()).client().handle_datagram(local, from, bytes);
+            }
         });
         driver.set_level(world.record.references.directory().mode().level);
         driver.pool.set_cache_rules(world.record.references.directory().shared().caches());
@@ -194,7 +198,8 @@ impl Cluster {
             world.queue.push(when, Event::Ambush { host: at as u16, fault });
         }
         let when = now + world.scenario.cpu.turn + world.scenario.cpu.datagram * datagrams;
-        for (socket, gateway) in Socket::all().zip(driver.threads.gateways()) {
+        let senders = driver.threads.count() + driver.threads.ready_lane().iter().len();
+        for (socket, gateway) in Socket::all().zip(driver.threads.gateways()).take(senders) {
             datagrams += world
                 .write_socket((at, socket), when, |buf| Some(gateway.client().poll_transmit(local, buf)?.to));
         }

@@ -24,8 +24,19 @@ struct Thread {
     stalled_until: u64,
 }
 
+/// A step in which the bulk lane computes for long. Meanwhile it neither sends nor receives.
+#[derive(Clone, Copy)]
+enum LongStep {
+    /// The lane's next step takes this many nanoseconds.
+    #[cfg_attr(not(test), expect(dead_code, reason = "only the tests of the Redis port prolong steps"))]
+    Next(u64),
+    /// The lane has been computing since this reading of its clock, and is stalled until the step ends.
+    Since(Instant),
+}
+
 pub(crate) struct Threads {
     all: Vec<Thread>,
+    long_step: Option<LongStep>,
     /// See [`Gateways::thread_stall`].
     stall: u64,
     /// The number of units whose results have come back from the bulk lane.
@@ -43,7 +54,7 @@ impl Threads {
             stalled_until: 0,
         };
         let all = gateways.into_iter().map(thread).collect();
-        Self { all, stall: settings.thread_stall, returned: 0, extensions: 0 }
+        Self { all, long_step: None, stall: settings.thread_stall, returned: 0, extensions: 0 }
     }
 
     /// The number of threads that serve connections, which is also the index of the bulk lane.
@@ -78,9 +89,36 @@ impl Threads {
         self.serving().map(of).sum()
     }
 
-    /// Stops a serving thread until this time.
+    /// Stops a thread until this time.
     pub(crate) fn stall(&mut self, index: usize, until: u64) {
         self.all[index].stalled_until = until;
+    }
+
+    /// Makes the bulk lane's next step take this many nanoseconds.
+    #[cfg(test)]
+    pub(crate) const fn prolong_step(&mut self, nanos: u64) {
+        self.long_step = Some(LongStep::Next(nanos));
+    }
+
+    /// Ends the bulk lane's long step if that is due, as the daemon does when it next reads its clock.
+    pub(crate) fn end_long_step(&mut self, now: u64, local: Instant) {
+        let lane = self.count();
+        if let Some(LongStep::Since(since)) = self.long_step
+            && self.all[lane].stalled_until <= now
+        {
+            self.long_step = None;
+            self.all[lane].gateway.note_work(since, local);
+        }
+    }
+
+    /// Whether a thread is in a long step, and so cannot attend to its socket.
+    pub(crate) const fn is_computing(&self, index: usize) -> bool {
+        index == self.count() && matches!(self.long_step, Some(LongStep::Since(_)))
+    }
+
+    /// The index of the bulk lane, unless it is in a long step.
+    pub(crate) fn ready_lane(&self) -> Option<usize> {
+        Some(self.count()).filter(|lane| !self.is_computing(*lane))
     }
 
     /// The thread that is [stopped](Self::stall), if any.
@@ -111,7 +149,7 @@ impl Threads {
     /// Delivers the messages that are due. Returns the connections that have moved, with their new threads.
     pub(super) fn deliver(&mut self, (now, local): (u64, Instant)) -> Vec<(ConnectionId, usize)> {
         let mut arrivals = Vec::new();
-        for index in self.running(now).chain([self.count()]) {
+        for index in self.running(now).chain(self.ready_lane()) {
             let Thread { gateway, inbox, .. } = &mut self.all[index];
             while let Some((_, message)) = inbox.pop_front_if(|(at, _)| *at <= now) {
                 match message {
@@ -130,13 +168,17 @@ impl Threads {
     /// Runs one iteration of each thread's event loop.
     pub(super) fn run(&mut self, (now, local): (u64, Instant), dice: &mut Dice, has_faults: bool) {
         let lane = self.count();
-        for index in [lane].into_iter().chain(self.running(now)) {
+        for index in self.ready_lane().into_iter().chain(self.running(now)) {
             let Thread { gateway, interpreters, .. } = &mut self.all[index];
             if index == lane {
                 interpreters.report((now, local), gateway, dice, has_faults);
             }
             gateway.run(local, now / MILLIS);
             interpreters.run((now, local), gateway, dice, has_faults);
+        }
+        if let Some(LongStep::Next(nanos)) = self.long_step {
+            self.long_step = Some(LongStep::Since(local));
+            self.stall(lane, now + nanos);
         }
     }
 

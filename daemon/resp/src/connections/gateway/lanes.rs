@@ -1,9 +1,11 @@
 //! Passes units between the gateways of a pool and its bulk lane (docs/internals/redis.md#the-bulk-lane).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use haystack_commands::limits::{ENCODED_BYTES_MIN, Limits, TIMEOUT};
 use haystack_commands::protocol::{Protocol, Reply};
+use haystack_wire::Instant;
 use haystack_wire::message::client::DEFAULT_VALUE_LIMIT;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 
@@ -14,6 +16,9 @@ use crate::execution::backend::ConnectionId;
 use crate::execution::executor::Transfer;
 use crate::execution::reservations::Reservation;
 use crate::execution::unit::Done;
+
+/// The most time for which one step of the bulk lane counts towards the timeouts of its requests.
+const BULK_STEP_MAX: Duration = Duration::from_millis(500);
 
 /// A message to or from the bulk lane.
 #[derive(Debug)]
@@ -88,6 +93,18 @@ impl Gateway {
     /// How many scripts the driver should run at once. One that loops must not block all others, but each may use a core.
     pub fn interpreters(&self) -> usize {
         if self.is_bulk_lane() { self.shared.config.bulk.interpreters() } else { 2 }
+    }
+
+    /// Notes that the driver's thread has worked from `since` until `now`. Call this before passing `now` to anything else.
+    ///
+    /// The bulk lane may compute for long. That must not use up the timeouts of requests that it has yet to send, or whose
+    /// answers it has yet to read. Safety depends on none of these timeouts. Returns the time that was added to them.
+    #[inline]
+    pub fn note_work(&mut self, since: Instant, now: Instant) -> Option<Duration> {
+        let excused_from = since + BULK_STEP_MAX;
+        let delay = (excused_from < now && self.is_bulk_lane()).then(|| now - excused_from)?;
+        self.shared.backend.postpone_deadlines(since, delay);
+        Some(delay)
     }
 
     /// Makes this gateway the bulk lane.

@@ -56,6 +56,11 @@ impl<Owner: Copy + Eq, T> LargeEdits<Owner, T> {
         self.waiting.push_back((Commit { owner, primary, rows, until }, request));
     }
 
+    /// Lets the waiting commits wait this much longer.
+    pub(super) fn postpone(&mut self, delay: Duration) {
+        self.waiting.iter_mut().for_each(|(commit, _)| commit.until += delay);
+    }
+
     /// The next commit to send. Its request is `None` if the commit has waited too long.
     pub(super) fn poll(&mut self, now: Instant) -> Option<(Owner, Option<T>)> {
         if let Some(at) = self.waiting.iter().position(|(commit, _)| commit.until <= now) {

@@ -14,7 +14,7 @@
 //!    overwrites strings skips the read.
 //!
 //! The timeout applies to each request, and is at least 2.7 s. One step of the thread counts as 500 ms at most, so that a
-//! long evaluation does not use up the timeouts of the lane's other requests. A unit ends after 10 minutes unless it is
+//! long evaluation does not use up the timeouts of the lane's requests. A unit ends after 10 minutes unless it is
 //! committing. If its client leaves, the unit is cancelled unless its commit is decided.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,7 @@
 //! The bulk lane: large requests and replies, and their memory.
 
 use super::*;
+use crate::scenario::{MILLIS, SECONDS};
 
 fn await_release(store: &Store) {
     store.until("the bulk lane's memory to be released", || store.metric(0, "bulk_bytes") == 0);
@@ -37,6 +38,26 @@ fn large_requests_and_replies_keep_their_place_in_a_pipeline() {
         assert_eq!(codes, ["+OK", "+OK", "-ERR", ":1", ":0", "+OK", "$2097152", "+OK"]);
         check(redis, "GET a", "$1 1");
         await_release(&store);
+    }
+}
+
+#[test]
+fn a_long_step_of_the_bulk_lane_fails_none_of_its_requests() {
+    let store = Settings::default().start();
+    let redis = &mut store.raw(0);
+    let long = "x".repeat(2 << 20);
+    check(redis, &format!("SET source {long}"), "+OK");
+    // The step falls before, into and after the reading of the source and the commit of the copy.
+    for (number, delay) in [0, 1, 2, 4, 8, 16].into_iter().enumerate() {
+        let units = store.metric(0, "bulk_units");
+        redis.send(&encode(&["COPY", "source", &format!("copy{number}")]));
+        while store.metric(0, "bulk_units") == units {
+            store.pass(MILLIS / 10);
+        }
+        store.pass(delay * MILLIS);
+        store.with_gateway(0, |driver| driver.threads.prolong_step(4 * SECONDS));
+        assert_eq!(redis.next().unwrap().line, ":1", "with a long step after {delay} ms");
+        store.pass(4 * SECONDS);
     }
 }
 
