@@ -1,6 +1,9 @@
 //! The only place that reads a clock.
+//!
+//! All threads share one monotonic clock. It is a function, and not a value that could be started a second time, so every
+//! [`Instant`] of this process has the same origin.
 
-use std::cell::Cell;
+use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use haystack_wire::Instant;
@@ -10,72 +13,27 @@ use rustix::time::{ClockId, clock_gettime};
 const READING_TIME_MAX: Duration = Duration::from_millis(1);
 const READING_ATTEMPTS_MAX: u32 = 4;
 
-/// A monotonic clock that includes suspended time, so that a resumed leader sees that its lease has expired.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
-    origin: u64,
+/// The time since this process first asked for it. It includes suspended time, so that a resumed leader sees that its lease
+/// has expired.
+pub(crate) fn now() -> Instant {
+    static ORIGIN: LazyLock<u64> = LazyLock::new(boottime);
+    // The origin comes first, since the first call would otherwise read a time before it.
+    let origin = *ORIGIN;
+    Instant::from_nanos(boottime() - origin)
 }
 
-impl Clock {
-    /// A clock whose origin is now.
-    pub(crate) fn start() -> Self {
-        Self { origin: boottime() }
-    }
-
-    /// Now, in whole nanoseconds since the origin (wraps after 584 years).
-    pub(crate) fn now(&self) -> Instant {
-        Instant::from_nanos(boottime() - self.origin)
-    }
-
-    /// [`unix_millis`], and when it was read. A stall between the two would look like a step of the wall clock, and so like
-    /// an outage to a new leader.
-    pub(crate) fn read_wall_clock(&self) -> (Instant, u64) {
-        let mut attempts = 1;
-        loop {
-            let before = self.now();
-            let unix_ms = unix_millis();
-            let after = self.now();
-            if after - before <= READING_TIME_MAX || attempts == READING_ATTEMPTS_MAX {
-                return (after, unix_ms);
-            }
-            attempts += 1;
+/// [`unix_millis`], and when it was read. A stall between the two would look like a step of the wall clock, and so like an
+/// outage to a new leader.
+pub(crate) fn read_wall_clock() -> (Instant, u64) {
+    let mut attempts = 1;
+    loop {
+        let before = now();
+        let unix_ms = unix_millis();
+        let after = now();
+        if after - before <= READING_TIME_MAX || attempts == READING_ATTEMPTS_MAX {
+            return (after, unix_ms);
         }
-    }
-}
-
-/// The clock of a thread that may compute for long. Such a step counts only up to a limit, because it would otherwise use
-/// up the timeouts of requests that the thread has yet to send, or whose answers it has yet to read.
-#[derive(Debug)]
-pub(crate) struct ThreadClock {
-    clock: Clock,
-    step_max: Option<Duration>,
-    /// The last reading unless the thread has slept since, and the time that was left out so far.
-    last: Cell<Option<Instant>>,
-    skipped: Cell<Duration>,
-}
-
-impl ThreadClock {
-    pub(crate) const fn new(clock: Clock, step_max: Option<Duration>) -> Self {
-        Self { clock, step_max, last: Cell::new(None), skipped: Cell::new(Duration::ZERO) }
-    }
-
-    pub(crate) fn now(&self) -> Instant {
-        let now = self.clock.now();
-        let Some(step_max) = self.step_max else { return now };
-        if let Some(last) = self.last.replace(Some(now)) {
-            self.skipped.set(self.skipped.get() + now.saturating_since(last).saturating_sub(step_max));
-        }
-        now - self.skipped.get()
-    }
-
-    /// How far [`Self::now`] is behind the daemon's clock.
-    pub(crate) const fn skipped(&self) -> Duration {
-        self.skipped.get()
-    }
-
-    /// Makes all time until the next reading count.
-    pub(crate) fn begin_sleep(&self) {
-        self.last.set(None);
+        attempts += 1;
     }
 }
 
@@ -98,6 +56,7 @@ fn boottime() -> u64 {
     nanos(ClockId::Boottime)
 }
 
+#[expect(clippy::disallowed_methods, reason = "the driver reads the clock")]
 fn nanos(clock: ClockId) -> u64 {
     let time = clock_gettime(clock);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64

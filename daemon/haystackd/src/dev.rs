@@ -18,7 +18,7 @@ use signal_hook::consts::SIGQUIT;
 use signal_hook_mio::v1_0::Signals;
 
 use crate::cli::Dev;
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::{self, Ceiling, Partitions, Redelivery, Settings, Size, memory};
 use crate::error::Failure;
 use crate::footprint::{is_confined, share_of_memory};
@@ -61,7 +61,6 @@ struct Cluster {
     members: Vec<Member>,
     poll: Poll,
     signals: Signals,
-    clock: Clock,
     started: Instant,
     /// Whether the cluster has ever been ready.
     was_ready: bool,
@@ -83,8 +82,7 @@ impl Cluster {
         poll.registry()
             .register(&mut signals, SIGNALS, Interest::READABLE)
             .map_err(Failure::system("watch signals"))?;
-        let clock = Clock::start();
-        let started = clock.now();
+        let started = clock::now();
         Ok(Self {
             ports: Ports::of(&options, &layout.addrs())?,
             options,
@@ -93,7 +91,6 @@ impl Cluster {
             members: Vec::new(),
             poll,
             signals,
-            clock,
             started,
             was_ready: false,
             reported_ready: false,
@@ -108,7 +105,7 @@ impl Cluster {
     fn run(&mut self) -> Result<(), Failure> {
         self.start()?;
         while !self.stop_requested {
-            let timeout = self.report_at.map(|at| at.saturating_since(self.clock.now()));
+            let timeout = self.report_at.map(|at| at.saturating_since(clock::now()));
             self.step(timeout)?;
             self.follow()?;
         }
@@ -266,7 +263,7 @@ impl Cluster {
 
     /// Prints changes in readiness, and why the cluster is not ready.
     fn follow(&mut self) -> Result<(), Failure> {
-        let now = self.clock.now();
+        let now = clock::now();
         // A restarted durable node keeps its ID, so the partition map lists it before it has caught up. Wait until it
         // reports ready.
         let has_caught_up = |at: &usize| !self.home.is_kept() || self.members[*at].was_ready;
@@ -331,9 +328,9 @@ impl Cluster {
     fn end(&mut self) -> Result<(), Failure> {
         self.stop_requested = true;
         self.members.iter_mut().for_each(Member::end);
-        let limit = self.clock.now() + END_LIMIT;
-        while self.members.iter().any(Member::runs) && self.clock.now() < limit {
-            self.step(Some(limit.saturating_since(self.clock.now())))?;
+        let limit = clock::now() + END_LIMIT;
+        while self.members.iter().any(Member::runs) && clock::now() < limit {
+            self.step(Some(limit.saturating_since(clock::now())))?;
         }
         for member in &mut self.members {
             if member.runs() {

@@ -23,6 +23,7 @@ mod checkup;
 mod durable;
 mod events;
 mod log_writes;
+mod rejoins;
 mod reload;
 mod shared;
 mod standby;
@@ -48,7 +49,7 @@ use signal_hook_mio::v1_0::Signals;
 use slog::{Logger, debug, info, warn};
 
 use crate::busy_poll::BusyPoll;
-use crate::clock::Clock;
+use crate::clock;
 use crate::config::memory::Ceilings;
 use crate::config::{Names, Source};
 use crate::error::Failure;
@@ -61,12 +62,13 @@ use crate::local::{Channel, Lendable, NODE};
 use crate::logging::QUEUE_BYTES;
 use crate::metrics::{self, Questions, Snapshot};
 use crate::report::{Reporter, Watchdog};
-use crate::resolver::Resolver;
+use crate::resolver::{Resolver, has_moved};
 use crate::resp::RedisPort;
 use crate::shared_file::SharedWriter;
 use crate::storage::Lanes;
 use checkup::Checkup;
 use log_writes::{LogWrites, Placement};
+use rejoins::Rejoins;
 use reload::Reload;
 
 const SOCKET: Token = Token(0);
@@ -141,8 +143,6 @@ pub(crate) struct Parts {
     pub(crate) config: Config,
     /// The `memory_ceiling` that goes with a `memory_limit`.
     pub(crate) ceilings: Ceilings,
-    /// The clock that the node was started with.
-    pub(crate) clock: Clock,
     /// The bound socket.
     pub(crate) socket: Lendable<Socket>,
     /// The guard of a socket that has no key.
@@ -218,8 +218,7 @@ pub(crate) struct EventLoop {
     is_writing_in_loop: bool,
     /// The node's reason to exit, until the loop handles it.
     exit: Option<Exit>,
-    /// The times of recent rejoins, used to detect a rejoin loop.
-    rejoins: Vec<Instant>,
+    rejoins: Rejoins,
     counters: Counters,
     /// How long iterations took.
     took: Durations,
@@ -262,7 +261,7 @@ impl EventLoop {
             parent = Some(pipe);
         }
         let waker = Arc::new(Waker::new(registry, WAKER).map_err(Failure::system("create a waker"))?);
-        let now = parts.clock.now();
+        let now = clock::now();
         let resolver = Resolver::start(parts.names.clone(), Arc::clone(&waker), now)
             .map_err(Failure::system("start the resolver thread"))?;
         let metrics = |(addr, access)| {
@@ -301,7 +300,7 @@ impl EventLoop {
             log_writes: LogWrites::default(),
             is_writing_in_loop: false,
             exit: None,
-            rejoins: Vec::new(),
+            rejoins: Rejoins::default(),
             counters: Counters::default(),
             took: Durations::default(),
             visits_took: Duration::ZERO,
@@ -387,7 +386,7 @@ impl EventLoop {
         let spin_time = self.parts.busy_poll.spin_time().min(timeout);
         if !spin_time.is_zero() {
             let until = self.now + spin_time;
-            while self.parts.clock.now() < until {
+            while clock::now() < until {
                 self.poll_events(Duration::ZERO)?;
                 if !self.events.is_empty() {
                     self.counters.sleeps_spared += 1;
@@ -401,9 +400,9 @@ impl EventLoop {
         let Some(channel) = self.channel.as_ref().filter(|_| !left.is_zero()) else {
             return self.poll_events(left);
         };
-        let Parts { node, socket, clock, .. } = &mut self.parts;
+        let Parts { node, socket, .. } = &mut self.parts;
         let sleep = || poll_events(&mut self.poll, &mut self.events, Some(left));
-        let (result, visits) = channel.lend_during((node, socket), *clock, self.now + timeout, sleep);
+        let (result, visits) = channel.lend_during((node, socket), self.now + timeout, sleep);
         self.inflow.arrivals.received += visits.received;
         self.visits_took += visits.took;
         self.note(self.now, &visits.departure);
@@ -429,16 +428,16 @@ impl EventLoop {
                 _ => orphaned = true,
             }
         }
-        let begun = self.parts.clock.now();
+        let begun = clock::now();
         let late = due.is_some_and(|due| begun.saturating_since(due) > LATE);
         // Datagrams have no arrival times, so only a missed deadline shows since when there has been work.
         self.starved += begun.saturating_since(due.unwrap_or(begun).max(self.now) + TIMER_PRECISION);
         self.counters.late += u64::from(late);
-        let Parts { node, socket, gate, clock, .. } = &mut self.parts;
+        let Parts { node, socket, gate, .. } = &mut self.parts;
         let mut gated = Gated { node, gate: gate.as_mut() };
-        let mut now = self.inflow.receive(socket, &|| clock.now(), begun, late, &mut gated)?;
+        let mut now = self.inflow.receive(socket, &clock::now, begun, late, &mut gated)?;
         if let Some(channel) = &self.channel {
-            let (received, arrival) = channel.deliver(node, *clock);
+            let (received, arrival) = channel.deliver(node);
             self.inflow.arrivals.received += received;
             now = arrival;
         }
@@ -451,7 +450,7 @@ impl EventLoop {
         if self.parts.node.poll_timeout().is_some_and(|(at, _)| at <= now) {
             self.note_memory();
             self.note_health(now);
-            let (read_at, unix_ms) = self.parts.clock.read_wall_clock();
+            let (read_at, unix_ms) = clock::read_wall_clock();
             self.parts.node.note_wall_clock(read_at, unix_ms);
             self.parts.node.handle_timeout(now);
         }
@@ -466,13 +465,13 @@ impl EventLoop {
         }
         self.persist(now)?;
         let jobs = self.poll_disk(self.phase != Phase::Over);
-        self.transmit();
+        let now = self.transmit();
         // Start disk jobs only after sending. A disk thread may preempt this one, which would delay the Accept messages
         // and hence the followers' syncs.
         let log_job = self.start_background_jobs(jobs);
         // Report events after sending, to keep logging off the request path.
-        self.report_events();
-        let now = self.parts.clock.now();
+        self.report_events(now);
+        let now = clock::now();
         self.check_stop(now);
         let took = now.saturating_since(begun);
         self.took.note(took);
@@ -518,9 +517,7 @@ impl EventLoop {
         debug!(self.parts.log, "peer names resolved again"; "seeds" => looked.seeds.len());
         // Update the node's own address first, since that decides whether it is one of the initial members.
         let before = self.parts.config.advertise;
-        // Ignore a change to a loopback address, which nss-myhostname or `/etc/hosts` may return while DNS is down.
-        let is_usable = |addr: &SocketAddr| !addr.ip().is_loopback() || before.ip().is_loopback();
-        if let Some(addr) = looked.advertise.filter(|addr| *addr != before && is_usable(addr)) {
+        if let Some(addr) = looked.advertise.filter(|found| has_moved(before, *found)) {
             info!(self.parts.log, "advertised address changed"; "from" => %before, "to" => %addr);
             self.parts.config.advertise = addr;
             self.parts.node.set_addr(now, addr);
@@ -551,20 +548,20 @@ impl EventLoop {
         if let Some(lsn) = self.writer.poll_persisted(now)? {
             self.parts.node.handle_persisted(now, lsn);
         }
-        while let Some(record) = self.parts.node.poll_persist(self.parts.clock.now()) {
+        while let Some(record) = self.parts.node.poll_persist(clock::now()) {
             self.writer.submit(now, record);
         }
         Ok(())
     }
 
-    /// Sends the node's pending datagrams, up to the budget of one iteration.
-    fn transmit(&mut self) {
-        let Parts { node, socket, clock, .. } = &mut self.parts;
-        let mut now = clock.now();
+    /// Sends the node's pending datagrams, up to the budget of one iteration. Returns the latest time that the node has seen.
+    fn transmit(&mut self) -> Instant {
+        let Parts { node, socket, .. } = &mut self.parts;
+        let mut now = clock::now();
         let mut count = 0;
         let write = |out: &mut Vec<u8>| {
             if count == BATCH {
-                now = clock.now();
+                now = clock::now();
                 count = 0;
             }
             count += 1;
@@ -581,6 +578,7 @@ impl EventLoop {
             self.outflow.send(socket, SEND_BATCHES * BATCH, write)
         };
         self.note(now, &departure);
+        now
     }
 
     /// Counts sent and refused datagrams. The links treat refused ones as lost.

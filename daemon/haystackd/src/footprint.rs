@@ -16,7 +16,7 @@ use haystack_wire::Instant;
 use rustix::thread::disable_transparent_huge_pages;
 use slog::{Logger, warn};
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::processor;
 pub(crate) use limits::{Limits, is_confined, share_of_memory};
 
@@ -77,15 +77,14 @@ pub(crate) fn start(budget: Budget, log: Logger) -> io::Result<()> {
 
 #[expect(clippy::disallowed_methods, reason = "the kernel signals no change of resident memory")]
 fn run(own: &Statm, budget: &Budget, log: &Logger) {
-    let clock = Clock::start();
     let mut limits = Limits::default();
     let mut available = share_of_memory(1);
     let mut limits_at = Instant::ZERO;
     let mut charge_at = Instant::ZERO;
     let mut charged_beside = 0;
     loop {
-        if clock.now() >= limits_at {
-            limits_at = clock.now() + LIMITS_PERIOD;
+        if clock::now() >= limits_at {
+            limits_at = clock::now() + LIMITS_PERIOD;
             limits = Limits::read();
             let earlier = std::mem::replace(&mut available, share_of_memory(1));
             budget.set_outer_limit(available);
@@ -98,8 +97,8 @@ fn run(own: &Statm, budget: &Budget, log: &Logger) {
         let before = processor::used();
         thread::sleep(BUSY_PERIOD);
         let mut measured = measure(own);
-        if clock.now() >= charge_at {
-            charge_at = clock.now() + CHARGE_PERIOD;
+        if clock::now() >= charge_at {
+            charge_at = clock::now() + CHARGE_PERIOD;
             // The daemon is as close to its ceiling as the cgroup is to its limit, whoever uses the memory. Memory that is
             // allocated or freed meanwhile must not count as the kernel's.
             charged_beside = limits.headroom().map_or(0, |headroom| {

@@ -16,7 +16,7 @@ use haystack_wire::keys::Role;
 use haystack_wire::message::membership::{Member, RESP_CLUSTER_TAG, RESP_TAG};
 use slog::{Logger, info, warn};
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::inflow::Receiver;
 pub(crate) use owners::probe;
 use owners::{Owner, Owners};
@@ -42,19 +42,17 @@ pub(crate) struct Gate {
     read_at: Instant,
     paused_until: Instant,
     next_warning: Instant,
-    clock: Clock,
     log: Logger,
 }
 
 impl Gate {
-    pub(crate) fn new(clock: Clock, log: Logger) -> Self {
+    pub(crate) fn new(log: Logger) -> Self {
         Self {
             is_closed: false,
             owners: Owners::default(),
             read_at: Instant::ZERO,
             paused_until: Instant::ZERO,
             next_warning: Instant::ZERO,
-            clock,
             log,
         }
     }
@@ -85,7 +83,7 @@ impl Gate {
 
     #[cold]
     fn look_up(&mut self, from: SocketAddr) -> bool {
-        self.read_at = self.clock.now();
+        self.read_at = clock::now();
         self.owners = Owners::read().unwrap_or_else(|error| {
             if self.may_warn() {
                 warn!(self.log, "cannot tell the accounts of native clients apart; refusing all";
@@ -96,7 +94,7 @@ impl Gate {
         if self.owners.of(from) == Owner::Trusted {
             return true;
         }
-        let now = self.clock.now();
+        let now = clock::now();
         self.paused_until = now + now.saturating_since(self.read_at) * PAUSE_FACTOR;
         self.refuse(from)
     }
@@ -112,7 +110,7 @@ impl Gate {
     }
 
     fn may_warn(&mut self) -> bool {
-        let now = self.clock.now();
+        let now = clock::now();
         let is_due = now >= self.next_warning;
         if is_due {
             self.next_warning = now + WARNING_INTERVAL;

@@ -8,6 +8,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Deref, DerefMut};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use haystack_socket::{Departure, Outflow, SOCKET_BUFFER, Socket};
 use haystack_wire::Instant;
 use mio::Waker;
 
-use crate::clock::Clock;
+use crate::clock;
 
 /// The index of the node's inbox. Those of the Redis threads follow it.
 pub(crate) const NODE: usize = 0;
@@ -42,13 +44,8 @@ struct Inbox {
     waker: OnceLock<Arc<Waker>>,
 }
 
-/// The answers to forwarded units, by handle. The node bounds how many it has handed out.
-#[derive(Default)]
-struct Answers {
-    waiting: Vec<(u64, Option<Bytes>)>,
-    /// Counts the replacements of the node, in the bits of a handle that no node reaches.
-    generation: u64,
-}
+/// The answer to a forwarded unit, after its handle.
+type Answer = (u64, Option<Bytes>);
 
 /// A value that the loop has, except while it sleeps.
 pub(crate) struct Lendable<T>(Option<Box<T>>);
@@ -88,7 +85,6 @@ pub(crate) struct Visits {
 struct Loan {
     node: Lendable<Node>,
     socket: Lendable<Socket>,
-    clock: Clock,
     /// When the loop wakes by itself.
     until: Instant,
     visits: Visits,
@@ -98,7 +94,11 @@ pub(crate) struct Channel {
     /// The addresses of this host at which the threads reach the node.
     ips: Vec<IpAddr>,
     inboxes: Vec<Inbox>,
-    answers: Mutex<Answers>,
+    /// The node bounds how many units it has handed out.
+    answers: Mutex<Vec<Answer>>,
+    /// Counts the replacements of the node, in the bits of a handle that no node reaches. Only the thread that has the node
+    /// uses it, and the node changes threads under a lock.
+    generation: AtomicU64,
     loan: Mutex<Option<Loan>>,
 }
 
@@ -111,7 +111,13 @@ impl Channel {
     /// that no other process can have such an address.
     pub(crate) fn new(ips: Vec<IpAddr>, ports: impl Iterator<Item = u16>) -> Self {
         let inboxes = ports.map(|port| Inbox { port, queue: Mutex::default(), waker: OnceLock::new() });
-        Self { ips, inboxes: inboxes.collect(), answers: Mutex::default(), loan: Mutex::default() }
+        Self {
+            ips,
+            inboxes: inboxes.collect(),
+            answers: Mutex::default(),
+            generation: AtomicU64::new(0),
+            loan: Mutex::default(),
+        }
     }
 
     /// Sets how the reader of an inbox is woken.
@@ -164,29 +170,37 @@ impl Channel {
     }
 
     /// Queues answers to forwarded units for the node.
-    pub(crate) fn answer(&self, answers: impl Iterator<Item = (u64, Option<Bytes>)>) {
-        lock(&self.answers).waiting.extend(answers);
+    pub(crate) fn answer(&self, answers: impl Iterator<Item = Answer>) {
+        lock(&self.answers).extend(answers);
     }
 
-    /// Sets the bits that distinguish the handles of the present node from those of earlier ones.
-    pub(crate) fn set_generation(&self, generation: u64) {
-        lock(&self.answers).generation = generation;
+    /// Notes that the node was replaced. Its handles start over, so late answers for the old node must not match them.
+    pub(crate) fn handle_new_node(&self) {
+        self.generation.fetch_add(1 << 48, Relaxed);
+    }
+
+    /// The handle under which a thread answers a unit of the present node.
+    pub(crate) fn mark(&self, handle: u64) -> u64 {
+        handle ^ self.generation.load(Relaxed)
+    }
+
+    /// Takes the answers. Marking a handle again restores it, unless an earlier node has given it out.
+    fn take_answers(&self) -> impl Iterator<Item = Answer> {
+        let answers = std::mem::take(&mut *lock(&self.answers));
+        answers.into_iter().map(|(handle, answer)| (self.mark(handle), answer))
     }
 
     /// Gives the node its datagrams and answers. Returns the number of datagrams, and a time after their arrival.
-    pub(crate) fn deliver(&self, node: &mut Node, clock: Clock) -> (u64, Instant) {
+    pub(crate) fn deliver(&self, node: &mut Node) -> (u64, Instant) {
         let datagrams = self.receive(NODE);
-        let (answers, generation) = {
-            let mut answers = lock(&self.answers);
-            (std::mem::take(&mut answers.waiting), answers.generation)
-        };
-        let now = clock.now();
+        let answers = self.take_answers();
+        let now = clock::now();
         let count = datagrams.len() as u64;
         for (from, mut datagram) in datagrams {
             node.handle_datagram(now, from, &mut datagram);
         }
         for (handle, answer) in answers {
-            node.answer_forwarded(now, handle ^ generation, answer);
+            node.answer_forwarded(now, handle, answer);
         }
         (count, now)
     }
@@ -195,11 +209,10 @@ impl Channel {
     pub(crate) fn lend_during<T>(
         &self,
         (node, socket): (&mut Lendable<Node>, &mut Lendable<Socket>),
-        clock: Clock,
         until: Instant,
         sleep: impl FnOnce() -> T,
     ) -> (T, Visits) {
-        let loan = Loan { node: node.lend(), socket: socket.lend(), clock, until, visits: Visits::default() };
+        let loan = Loan { node: node.lend(), socket: socket.lend(), until, visits: Visits::default() };
         *lock(&self.loan) = Some(loan);
         let result = sleep();
         let loan = lock(&self.loan).take().expect("visitors leave the loan in place");
@@ -220,20 +233,20 @@ impl Channel {
     /// Returns whether the loop has work afterwards, and the inboxes to wake.
     fn try_visit(&self, outflow: &mut Outflow) -> Option<(bool, Vec<usize>)> {
         let mut loan = self.loan.try_lock().ok()?;
-        let Loan { node, socket, clock, until, visits } = loan.as_mut()?;
+        let Loan { node, socket, until, visits } = loan.as_mut()?;
         // Overdue timers precede any output, and only the loop fires them.
-        let begun = clock.now();
+        let begun = clock::now();
         if begun >= *until || lock(&self.inboxes[NODE].queue).bytes > VISIT_BYTES_MAX {
             return None;
         }
-        let (received, now) = self.deliver(node, *clock);
+        let (received, now) = self.deliver(node);
         let mut has_unsent = false;
         let (departure, to_wake) = self.send(NODE, (outflow, socket), VISIT_DATAGRAMS_MAX, |out| {
             let datagram = node.append_transmit(now, out);
             has_unsent = datagram.is_some();
             datagram.map(|datagram| datagram.to)
         });
-        let now = clock.now();
+        let now = clock::now();
         visits.received += received;
         visits.departure.sent += departure.sent;
         visits.departure.refused += departure.refused;
@@ -246,7 +259,10 @@ impl Channel {
 
 #[cfg(test)]
 mod tests {
+    use haystack_core::config::Config;
+
     use super::*;
+    use crate::resp::tests::{id, start_node};
 
     fn bind() -> (Socket, SocketAddr) {
         let socket = Socket::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
@@ -286,5 +302,37 @@ mod tests {
             assert_eq!(send(&channel, &socket, SOCKET_BUFFER / 4, &[node; 6]), [NODE]);
             assert_eq!(channel.receive(NODE).len(), 4);
         }
+    }
+
+    #[test]
+    fn a_late_answer_for_a_replaced_node_matches_no_handle_of_its_successor() {
+        let channel = Channel::new(Vec::new(), 0..1);
+        let mut marked = Vec::new();
+        for _ in 0..3 {
+            marked.push(channel.mark(7));
+            channel.answer(marked.iter().map(|handle| (*handle, None)));
+            assert_eq!(channel.take_answers().position(|(handle, _)| handle == 7), Some(marked.len() - 1));
+            channel.handle_new_node();
+        }
+    }
+
+    #[test]
+    fn a_thread_visits_only_a_lent_node_with_little_input_and_no_overdue_timer() {
+        let [(node_socket, addr), (socket, own)] = [(); 2].map(|()| bind());
+        let channel = Channel::new(vec![addr.ip()], [addr.port(), own.port()].into_iter());
+        let mut node = Lendable::new(start_node(Config::new("n1", addr, vec![addr]), &[id(0)], clock::now()));
+        let mut node_socket = Lendable::new(node_socket);
+        let needs_loop = || channel.try_visit(&mut Outflow::default()).map(|(needs_loop, _)| needs_loop);
+        // The visit's result, the datagrams that it has delivered, and those that it has left to the loop.
+        let mut visit = |len, until| {
+            send(&channel, &socket, len, &[addr]);
+            let (result, visits) = channel.lend_during((&mut node, &mut node_socket), until, needs_loop);
+            (result, visits.received, channel.receive(NODE).len())
+        };
+        let next_day = clock::now() + Duration::from_secs(86_400);
+        assert_eq!(visit(1, next_day), (Some(true), 1, 0), "the node's timer is due before the loop wakes");
+        assert_eq!(visit(1, Instant::ZERO), (None, 0, 1));
+        assert_eq!(visit(VISIT_BYTES_MAX, next_day), (None, 0, 1));
+        assert_eq!(needs_loop(), None);
     }
 }

@@ -10,6 +10,7 @@ use rustix::time::{ClockId, clock_gettime};
 static QUOTA: AtomicU32 = AtomicU32::new(0);
 
 /// The processor time of all threads so far. This costs a system call.
+#[expect(clippy::disallowed_methods, reason = "processor time is no instant")]
 pub(crate) fn used() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }

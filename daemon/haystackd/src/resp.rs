@@ -18,6 +18,8 @@ mod refusals;
 mod server;
 mod stream;
 mod terms;
+#[cfg(test)]
+pub(crate) mod tests;
 mod threads;
 mod timestamps;
 mod workers;
@@ -45,7 +47,7 @@ use haystack_wire::message::shared::User;
 use haystack_wire::rng::Rng;
 use slog::{Logger, crit, info, warn};
 
-use crate::clock::{Clock, unix_millis};
+use crate::clock::{self, unix_millis};
 use crate::config::Redelivery;
 use crate::config::resp::Resp;
 use crate::connection_limit::{self, Overload};
@@ -105,8 +107,6 @@ pub(crate) struct RedisPort {
     level: Option<Level>,
     obstacles: Obstacles,
     node: Option<NodeId>,
-    /// Counts the replacements of the node, in the bits of a handle that no node reaches.
-    generation: u64,
     inspections: Inspections,
     is_stopping: bool,
     /// Whether the threads were told to drain, because this daemon resigns as the Sentinel primary.
@@ -183,7 +183,6 @@ impl Listeners {
             users: config.users.clone(),
             bulk: Bulk::new(node.memory.ceiling() as usize, config.script_timeout),
         };
-        let clock = Clock::start();
         let failure = || Failure::system("start the Redis port");
         let pool = Pool::new(config.threads)
             .with_memory(node.memory.clone())
@@ -200,11 +199,11 @@ impl Listeners {
         for (index, socket) in udp_sockets.into_iter().enumerate() {
             let rng = Rng::from_seed(random::bytes()?);
             let gateway =
-                Gateway::in_pool(pool.clone(), index, settings.clone(), client.clone(), clock.now(), rng);
+                Gateway::in_pool(pool.clone(), index, settings.clone(), client.clone(), clock::now(), rng);
             let gateway = gateway.map_err(io::Error::other).map_err(failure())?;
             let listeners = std::mem::take(&mut sockets);
             let (server, waker) =
-                Server::new(gateway, clock, socket, listeners, pool.memory(), &config, log.clone())
+                Server::new(gateway, socket, listeners, pool.memory(), &config, log.clone())
                     .map_err(failure())?;
             servers.push((server, threads.add(waker)));
         }
@@ -233,7 +232,20 @@ impl Listeners {
             "tls" => config.tls.is_some(), "threads" => config.threads,
             "max_connections" => limit.count, "limited_by" => connection_limit::explain(limit.bottleneck).1);
         config.warnings(unix_millis()).for_each(|warning| warn!(log, "{}", warning));
-        Ok(RedisPort {
+        Ok(RedisPort::new(threads, pool, ended, config, granted, log.clone()))
+    }
+}
+
+impl RedisPort {
+    fn new(
+        threads: Arc<Threads>,
+        pool: Pool,
+        ended: mpsc::Receiver<()>,
+        config: Resp,
+        granted: ConnectionLimit,
+        log: Logger,
+    ) -> Self {
+        Self {
             threads,
             pool,
             ended,
@@ -255,17 +267,14 @@ impl Listeners {
             level: None,
             obstacles: Obstacles::default(),
             node: None,
-            generation: 0,
             inspections: Inspections::default(),
             is_stopping: false,
             is_resigning: false,
             sampler: Sampler::default(),
-            log: log.clone(),
-        })
+            log,
+        }
     }
-}
 
-impl RedisPort {
     pub(crate) fn report(&self) -> Report {
         let stats = self.pool.stats();
         Report {
@@ -373,8 +382,7 @@ impl RedisPort {
     pub(crate) fn handle_new_node(&mut self) {
         self.inspections = Inspections::default();
         self.node = None;
-        self.generation = self.generation.wrapping_add(1 << 48);
-        self.threads.channel.set_generation(self.generation);
+        self.threads.channel.handle_new_node();
     }
 
     /// Passes forwarded units and questions from the node to the threads.
@@ -390,10 +398,8 @@ impl RedisPort {
         self.offer(now, node);
         if let Some(first) = node.poll_forwarded() {
             let units = std::iter::successors(Some(first), |_| node.poll_forwarded());
-            self.threads.execute(
-                &self.pool,
-                units.map(|unit| Forwarded { handle: unit.handle ^ self.generation, ..unit }).collect(),
-            );
+            let mark = |unit: Forwarded| Forwarded { handle: self.threads.channel.mark(unit.handle), ..unit };
+            self.threads.execute(&self.pool, units.map(mark).collect());
         }
         self.inspections.exchange(now, node, &self.threads, is_woken);
     }

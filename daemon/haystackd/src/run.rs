@@ -12,7 +12,7 @@ use slog::{Logger, crit, info, warn};
 
 use crate::busy_poll::BusyPoll;
 use crate::cli;
-use crate::clock::{Clock, unix_millis};
+use crate::clock::{self, unix_millis};
 use crate::config::{self, Environment, Resolved, Source};
 use crate::error::{Failure, Problem};
 use crate::event_loop::{CAUGHT, End, EventLoop, Parts};
@@ -128,11 +128,10 @@ fn serve(
     footprint::start(config.memory.clone(), log.clone())
         .map_err(Failure::system("start the thread that measures memory"))?;
     let rng = Rng::from_seed(random::bytes()?);
-    let clock = Clock::start();
     let node = if let Some(before) = before {
         let persisted = Arc::clone(&persisted);
         interruptible(&mut signals, log, move || persisted.begin(before))?
-            .map(|identity| Node::new(config, identity, clock.now(), rng, log.clone()))
+            .map(|identity| Node::new(config, identity, clock::now(), rng, log.clone()))
     } else {
         storage::open(
             persisted.dir(),
@@ -143,7 +142,7 @@ fn serve(
             reporter,
             log,
         )?
-        .map(|start| start.into_node(config, clock.now(), rng, log.clone()))
+        .map(|start| start.into_node(config, clock::now(), rng, log.clone()))
     };
     let Some(node) = node else { return Ok(End::Stopped) };
     log_start(&resolved, node.memory_limit(), &socket, log);
@@ -159,13 +158,12 @@ fn serve(
     // Busy polling gains nothing on a single core.
     let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
     let busy_poll = if has_cores { resolved.busy_poll } else { Duration::ZERO };
-    let gate = (node.keys().is_empty() && !resolved.is_open).then(|| Gate::new(clock, log.clone()));
+    let gate = (node.keys().is_empty() && !resolved.is_open).then(|| Gate::new(log.clone()));
     let names = resolved.names;
     let parts = Parts {
         node: Lendable::new(node),
         config: resolved.node,
         ceilings: resolved.ceilings,
-        clock,
         socket: Lendable::new(socket),
         gate,
         busy_poll: BusyPoll::new(busy_poll),

@@ -26,7 +26,6 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// A sans-IO client with its I/O. Dropping it closes the sessions and links.
 pub(crate) struct EventLoop {
     pub(crate) client: Client,
-    pub(crate) clock: Clock,
     pub(crate) names: Names,
     keys: Option<KeyFollower>,
     sockets: Sockets,
@@ -41,17 +40,12 @@ impl EventLoop {
         send_errors: SendErrors,
         key_source: Option<KeySource>,
     ) -> Result<Self, Error> {
-        let clock = Clock::start();
         let sockets = Sockets::new(send_errors)?;
         let mut rng = seeded_rng()?;
         let keys = key_source.map(|source| KeyFollower::new(source, &config, rng.fork()));
-        let mut client = Client::with_id(id, config, clock.now(), rng)?;
+        let mut client = Client::with_id(id, config, now(), rng)?;
         client.allow_large_writes();
-        Ok(Self { client, clock, names, keys, sockets })
-    }
-
-    pub(crate) fn now(&self) -> Instant {
-        self.clock.now()
+        Ok(Self { client, names, keys, sockets })
     }
 
     pub(crate) fn is_connected(&self) -> bool {
@@ -69,7 +63,7 @@ impl EventLoop {
         if let Some(conflict) = self.client.blocking_conflict() {
             return Err(conflict.clone().into());
         }
-        let wait = || if self.is_connected() { Wait::Map } else { self.client.connection_wait(self.now()) };
+        let wait = || if self.is_connected() { Wait::Map } else { self.client.connection_wait(now()) };
         self.client.map().ok_or_else(|| Error::Unreachable(wait()))
     }
 
@@ -80,18 +74,18 @@ impl EventLoop {
 
     /// Sends the pending datagrams.
     pub(crate) fn flush(&mut self) -> Result<(), Error> {
-        self.sockets.flush(&mut self.client, self.clock.now())
+        self.sockets.flush(&mut self.client, now())
     }
 
     /// Sends the pending datagrams, waits for a datagram, a timer or `until`, and handles what is due.
     pub(crate) fn turn(&mut self, until: Instant) -> Result<(), Error> {
-        let keys_due = self.keys.as_mut().map(|keys| keys.turn(self.clock.now(), &mut self.client));
+        let keys_due = self.keys.as_mut().map(|keys| keys.turn(now(), &mut self.client));
         let until = keys_due.map_or(until, |due| due.min(until));
         self.flush()?;
-        let now = self.now();
-        let wake = self.client.poll_wakeup(now).map_or(until, |due| due.min(until));
-        self.sockets.wait(wake.saturating_since(now))?;
-        let now = self.now();
+        let idle_at = now();
+        let wake = self.client.poll_wakeup(idle_at).map_or(until, |due| due.min(until));
+        self.sockets.wait(wake.saturating_since(idle_at))?;
+        let now = now();
         self.sockets.receive(&mut self.client, now)?;
         if self.client.poll_timeout().is_some_and(|due| due <= now) {
             self.client.handle_timeout(now);
@@ -109,14 +103,14 @@ impl EventLoop {
 impl Drop for EventLoop {
     /// Closes the sessions and links, which the daemons would otherwise keep for minutes.
     fn drop(&mut self) {
-        let until = self.now() + CLOSE_TIMEOUT;
+        let until = now() + CLOSE_TIMEOUT;
         // Two rounds are needed: a transaction's session can be closed only after the first round has unlocked its
         // keys.
         for _ in 0..2 {
-            self.client.close_sessions(self.now(), until);
-            while self.client.closing() > 0 && self.now() < until && self.turn(until).is_ok() {}
+            self.client.close_sessions(now(), until);
+            while self.client.closing() > 0 && now() < until && self.turn(until).is_ok() {}
         }
-        self.client.close(self.now());
+        self.client.close(now());
         // If this fails, the daemons time the links out.
         drop(self.flush());
     }
@@ -130,16 +124,7 @@ pub(crate) fn seeded_rng() -> Result<Rng, Error> {
     Ok(Rng::from_seed(seed))
 }
 
-/// Monotonic time since the client was created.
-#[derive(Clone, Copy)]
-pub(crate) struct Clock(Duration);
-
-impl Clock {
-    pub(crate) fn start() -> Self {
-        Self(monotonic_time())
-    }
-
-    pub(crate) fn now(&self) -> Instant {
-        Instant::ZERO + (monotonic_time() - self.0)
-    }
+/// The monotonic time. All clients and threads of a process share its origin, so their instants can be compared.
+pub(crate) fn now() -> Instant {
+    Instant::ZERO + monotonic_time()
 }

@@ -28,6 +28,7 @@ use haystack_wire::message::maintenance::Maintenance;
 use crate::blocking::{CasOutcome, Deleted, Page, StaleRead, answer, own};
 use crate::core::data::{self, Form, Request};
 use crate::core::{AdminTarget, Answer, Operation};
+use crate::event_loop;
 use crate::options::Options;
 use shared::Shared;
 use thread::{Output, Work};
@@ -316,7 +317,7 @@ impl Client {
 
     /// When to give up on a watch or lock that starts now.
     fn task_deadline(&self) -> Instant {
-        self.shared.clock.now() + self.timeout + TASK_GRACE
+        event_loop::now() + self.timeout + TASK_GRACE
     }
 }
 

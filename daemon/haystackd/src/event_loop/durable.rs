@@ -8,19 +8,17 @@ use haystack_wire::rng::Rng;
 use slog::{info, warn};
 
 use super::log_writes::{LogWrites, Placement};
-use super::{EventLoop, Parts, Phase, start_lanes, start_writer};
+use super::rejoins::{REJOIN_WINDOW, REJOINS_MAX};
+use super::{EventLoop, Phase, start_lanes, start_writer};
 use crate::error::Failure;
 use crate::local::Lendable;
 use crate::resp::RedisPort;
 use crate::storage::Lanes;
-use crate::{advice, random, storage};
+use crate::{advice, clock, random, storage};
 
 /// How long a stopping daemon waits to flush the write-ahead log. Acknowledged writes are already synced, so flushing
 /// only shortens the catch-up after a restart.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
-/// More rejoins than this within [`REJOIN_WINDOW`] end the process.
-const REJOINS_MAX: usize = 5;
-const REJOIN_WINDOW: Duration = Duration::from_secs(600);
 
 impl EventLoop {
     /// Whether the daemon stores its data, even if it has not opened the state directory yet.
@@ -37,21 +35,21 @@ impl EventLoop {
         while let Some(completion) = self.lanes.as_ref().and_then(Lanes::poll) {
             self.handle_disk(completion);
         }
-        let Parts { node, clock, .. } = &mut self.parts;
+        let node = &mut self.parts.node;
         if may_wait
             && (self.log_writes.is_gathering() || node.has_log_write())
-            && self.log_writes.must_gather(clock.now(), self.inflow.arrivals.received)
+            && self.log_writes.must_gather(clock::now(), self.inflow.arrivals.received)
         {
             return Vec::new();
         }
-        std::iter::from_fn(|| node.poll_disk(clock.now())).collect()
+        std::iter::from_fn(|| node.poll_disk(clock::now())).collect()
     }
 
     /// Lets other processes on this core run, since they may be about to send more entries, and then polls.
     pub(super) fn gather(&mut self) -> Result<(), Failure> {
-        let before = self.parts.clock.now();
+        let before = clock::now();
         std::thread::yield_now();
-        let now = self.parts.clock.now();
+        let now = clock::now();
         self.poll_events(Duration::ZERO)?;
         self.log_writes.handle_poll(
             now,
@@ -62,7 +60,7 @@ impl EventLoop {
     }
 
     pub(super) fn handle_disk(&mut self, completion: Completion) {
-        let now = self.parts.clock.now();
+        let now = clock::now();
         if completion.lane() == Lane::Log {
             self.log_writes.finish(now);
             self.is_writing_in_loop = false;
@@ -74,7 +72,7 @@ impl EventLoop {
     pub(super) fn start_background_jobs(&mut self, mut jobs: Vec<Job>) -> Option<(Job, Placement)> {
         let log_job = jobs.iter().position(|job| job.lane() == Lane::Log).map(|at| jobs.remove(at));
         self.start_jobs(jobs);
-        log_job.map(|job| (job, self.log_writes.begin(self.parts.clock.now(), self.inflow.arrivals.received)))
+        log_job.map(|job| (job, self.log_writes.begin(clock::now(), self.inflow.arrivals.received)))
     }
 
     pub(super) fn start_jobs(&self, jobs: impl IntoIterator<Item = Job>) {
@@ -84,16 +82,17 @@ impl EventLoop {
     }
 
     pub(super) fn flush_disk(&mut self) {
-        let limit = self.parts.clock.now() + FLUSH_MAX;
+        let limit = clock::now() + FLUSH_MAX;
         loop {
             let jobs = self.poll_disk(false);
             self.start_jobs(jobs);
-            let (Some(lanes), Parts { node, clock, .. }) = (&self.lanes, &mut self.parts) else { return };
-            if node.is_flushed() || clock.now() >= limit {
+            let Some(lanes) = &self.lanes else { return };
+            let node = &mut self.parts.node;
+            if node.is_flushed() || clock::now() >= limit {
                 return;
             }
-            if let Some(completion) = lanes.wait(limit.saturating_since(clock.now())) {
-                node.handle_disk(clock.now(), completion);
+            if let Some(completion) = lanes.wait(limit.saturating_since(clock::now())) {
+                node.handle_disk(clock::now(), completion);
             }
         }
     }
@@ -145,14 +144,9 @@ impl EventLoop {
                 );
             }
         }
-        let now = self.parts.clock.now();
-        self.rejoins.retain(|at| now.saturating_since(*at) < REJOIN_WINDOW);
         // A reload keeps the node's identity, and needs a newly emptied replica each time, so it shows no fault.
-        if !is_reload {
-            if self.rejoins.len() == REJOINS_MAX {
-                return Err(Failure::Rejoins { dir, count: REJOINS_MAX, within: REJOIN_WINDOW });
-            }
-            self.rejoins.push(now);
+        if !is_reload && !self.rejoins.admit(clock::now()) {
+            return Err(Failure::Rejoins { dir, count: REJOINS_MAX, within: REJOIN_WINDOW });
         }
         self.ready = false;
         self.log_writes = LogWrites::default();
@@ -184,7 +178,7 @@ impl EventLoop {
         else {
             return Ok(None);
         };
-        self.now = self.parts.clock.now();
+        self.now = clock::now();
         self.parts.node =
             Lendable::new(start.into_node(config, self.now, Rng::from_seed(random::bytes()?), log));
         reporter.identity(self.parts.config.advertise, self.parts.node.id());

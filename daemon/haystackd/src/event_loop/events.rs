@@ -10,7 +10,7 @@ use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::maintenance::Mandate;
 use haystack_wire::message::membership::{Member, MemberState};
-use haystack_wire::unlisted_variant;
+use haystack_wire::{Instant, unlisted_variant};
 use slog::{Logger, debug, info, o, warn};
 
 use super::{EventLoop, Parts, Phase};
@@ -19,9 +19,9 @@ use crate::stopped;
 
 impl EventLoop {
     /// Drains and reports the node's events.
-    pub(super) fn report_events(&mut self) {
+    pub(super) fn report_events(&mut self, now: Instant) {
         if let Some(redis) = &mut self.parts.redis {
-            redis.pass_actions(self.now, &mut self.parts.node);
+            redis.pass_actions(now, &mut self.parts.node);
         }
         while let Some(event) = self.parts.node.poll_event() {
             if let Some(redis) = &mut self.parts.redis {
@@ -49,7 +49,7 @@ impl EventLoop {
                         reporter.waits(&reason.to_string());
                     }
                 }
-                Event::Configured => self.follow_configuration(),
+                Event::Configured => self.follow_configuration(now),
                 Event::AwaitingRepair => self.on_awaiting_repair(),
                 Event::HandingOver => info!(log, "stopping: transferring leadership"),
                 Event::Standing { standing, waits_for } => {
@@ -76,7 +76,7 @@ impl EventLoop {
                 // Only the simulator's checkers use these. View changes are logged as cluster events.
                 Event::Applied { .. } | Event::View(_) | Event::Sent(_) => {}
                 Event::Exit(exit) => self.exit = Some(exit),
-                Event::Leaves(outcome) => self.on_leaves(outcome),
+                Event::Leaves(outcome) => self.on_leaves(now, outcome),
                 Event::Stopped { groups } => {
                     self.phase = Phase::Over;
                     let there = |member: &&Member| member.state <= MemberState::Suspect;
@@ -94,7 +94,7 @@ impl EventLoop {
             }
         }
         if let Some(redis) = &mut self.parts.redis {
-            redis.update(self.now, &mut self.parts.node);
+            redis.update(now, &mut self.parts.node);
         }
     }
 

@@ -124,7 +124,7 @@ impl EventLoop {
         config.memory_limit = new.node.memory_limit;
         node.set_local(now, config.local.clone(), config.memory_limit);
         // The new settings must be in effect when the end of the reload is reported.
-        self.follow_configuration();
+        self.follow_configuration(now);
         self.resolver = Resolver::start(new.names, Arc::clone(&self.waker), now)
             .map_err(Failure::system("start the resolver thread"))?;
         self.set_seeds(now, new.node.founders, new.node.seeds);

@@ -12,7 +12,7 @@ use crate::resp::RedisPort;
 
 impl EventLoop {
     /// Call this when the node's configuration may have changed.
-    pub(super) fn follow_configuration(&mut self) {
+    pub(super) fn follow_configuration(&mut self, now: Instant) {
         let Parts { node, config, ceilings, redis, log, .. } = &mut self.parts;
         let keys: Vec<String> = node.keys().cluster_keys().map(|key| key.to_string()).collect();
         if keys != self.logged_keys {
@@ -33,7 +33,7 @@ impl EventLoop {
         self.questions.iter().for_each(|port| port.set_keys(node.keys().clone()));
         redis.iter_mut().for_each(|redis| redis.configure(node));
         self.parts.review_gate();
-        self.store_shared(self.now);
+        self.store_shared(now);
     }
 
     /// Whether the configuration is in effect on every thread.

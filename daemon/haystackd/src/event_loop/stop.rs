@@ -118,7 +118,7 @@ impl EventLoop {
     }
 
     /// Handles the result of moving the node's replicas away.
-    pub(super) fn on_leaves(&mut self, outcome: Result<(), String>) {
+    pub(super) fn on_leaves(&mut self, now: Instant, outcome: Result<(), String>) {
         match outcome {
             Ok(()) => info!(self.parts.log, "drain complete"),
             Err(why) => {
@@ -126,7 +126,7 @@ impl EventLoop {
             }
         }
         if let Phase::Leaving(_, signal) = self.phase {
-            self.begin_stop(self.parts.clock.now(), signal);
+            self.begin_stop(now, signal);
         }
     }
 }

@@ -13,7 +13,7 @@ use haystack_core::storage::Job;
 use super::log_writes::{BLOCKING_MAX, Placement};
 use super::standby::{Standby, Wake};
 use super::{End, EventLoop, Phase};
-use crate::clock::Clock;
+use crate::clock;
 use crate::error::Failure;
 use crate::heap::Janitor;
 use crate::storage::Runner;
@@ -22,8 +22,8 @@ use crate::storage::Runner;
 const STACK_BYTES: usize = 8 << 20;
 
 /// Runs the janitor of a thread that does not have the loop. Returns how long the thread may sleep.
-fn tidy(janitor: &mut Janitor, clock: Clock) -> Duration {
-    let now = clock.now();
+fn tidy(janitor: &mut Janitor) -> Duration {
+    let now = clock::now();
     janitor.run(now, None).saturating_since(now)
 }
 
@@ -34,9 +34,8 @@ impl EventLoop {
         let standby = Standby::new(self.poll.registry().as_fd());
         let standby = Arc::new(standby.map_err(Failure::system("create an event poller"))?);
         let (ended, end) = mpsc::channel();
-        let clock = self.parts.clock;
         let memory = self.parts.config.memory.clone();
-        let janitor = || Janitor::new(memory.clone(), clock.now()).with_records();
+        let janitor = || Janitor::new(memory.clone(), clock::now()).with_records();
         for first in [None, Some(Box::new(self))] {
             let standby = Arc::clone(&standby);
             let ended = ended.clone();
@@ -44,13 +43,13 @@ impl EventLoop {
             thread::Builder::new()
                 .name("loop".to_owned())
                 .stack_size(STACK_BYTES)
-                .spawn(move || ended.send(Self::drive(first, &standby, janitor, clock)))
+                .spawn(move || ended.send(Self::drive(first, &standby, janitor)))
                 .map_err(Failure::system("start the event loop's threads"))?;
         }
         // The records that were loaded from disk lie in this thread's heap.
         let mut janitor = janitor();
         loop {
-            let result = end.recv_timeout(tidy(&mut janitor, clock));
+            let result = end.recv_timeout(tidy(&mut janitor));
             if !matches!(result, Err(RecvTimeoutError::Timeout)) {
                 return result.expect("a sender is held here");
             }
@@ -62,11 +61,9 @@ impl EventLoop {
         first: Option<Box<Self>>,
         standby: &Standby<Box<Self>>,
         mut janitor: Janitor,
-        clock: Clock,
     ) -> Result<End, Failure> {
         let failure = |source| Failure::System { what: "hand over the event loop", source };
-        let mut this =
-            first.map_or_else(|| standby.wait(|| tidy(&mut janitor, clock)).map_err(failure), Ok)?;
+        let mut this = first.map_or_else(|| standby.wait(|| tidy(&mut janitor)).map_err(failure), Ok)?;
         let mut has_work = false;
         loop {
             let (job, placement) = this.iterate(std::mem::take(&mut has_work), &mut janitor)?.unzip();
@@ -81,8 +78,7 @@ impl EventLoop {
                 this.is_writing_in_loop = true;
                 let write = job.zip(this.lanes.as_ref().map(|lanes| lanes.log_runner()));
                 standby.park(this, timeout, wake).map_err(failure)?;
-                this =
-                    Self::write_and_resume(write, standby, || tidy(&mut janitor, clock)).map_err(failure)?;
+                this = Self::write_and_resume(write, standby, || tidy(&mut janitor)).map_err(failure)?;
                 has_work = true;
             } else {
                 this.start_jobs(job);

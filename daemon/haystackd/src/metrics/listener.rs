@@ -18,7 +18,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use slog::{Logger, warn};
 
 use super::http::{self, Answer, Request};
-use crate::clock::Clock;
+use crate::clock;
 
 /// The maximum number of open connections: a quarter of the usual limit on file descriptors.
 const CONNECTIONS_MAX: usize = 256;
@@ -38,7 +38,6 @@ const WAKER: Token = Token(1);
 pub(super) struct Listener {
     socket: TcpListener,
     poll: Poll,
-    clock: Clock,
     /// The open connections, oldest first.
     connections: BTreeMap<Token, Connection>,
     last_token: Token,
@@ -67,7 +66,6 @@ impl Listener {
         Ok(Self {
             socket,
             poll,
-            clock: Clock::start(),
             connections: BTreeMap::new(),
             last_token: WAKER,
             accept_at: None,
@@ -91,7 +89,7 @@ impl Listener {
         let mut events = Events::with_capacity(CONNECTIONS_MAX + 2);
         while !is_done() {
             let oldest = self.connections.values().next().map(|connection| connection.deadline);
-            let timeout = earliest([oldest, self.accept_at]).map(|at| at.saturating_since(self.clock.now()));
+            let timeout = earliest([oldest, self.accept_at]).map(|at| at.saturating_since(clock::now()));
             match self.poll.poll(&mut events, timeout) {
                 Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),
                 _ => {}
@@ -120,7 +118,7 @@ impl Listener {
                     self.connections.remove(&token);
                 }
             }
-            let now = self.clock.now();
+            let now = clock::now();
             self.evict(now);
             if self.accept_at.is_some_and(|at| at <= now)
                 && let Err(error) = self.accept(now)

@@ -20,7 +20,7 @@ use haystack_wire::keys::KeyRing;
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use mio::Waker;
 
-use crate::clock::Clock;
+use crate::clock;
 use connection::Connection;
 
 /// How long a result is reused: less than the 2 s between two requests of a page.
@@ -55,14 +55,13 @@ struct Shared {
 pub(super) struct Surveyor {
     shared: Arc<Mutex<Shared>>,
     requests: SyncSender<()>,
-    clock: Clock,
 }
 
 impl Surveyor {
     /// Starts the thread, which wakes `done` after each survey.
     pub(super) fn start(access: Access, done: Waker) -> io::Result<Self> {
         let (requests, inbox) = mpsc::sync_channel(1);
-        let surveyor = Self { shared: Arc::default(), requests, clock: Clock::start() };
+        let surveyor = Self { shared: Arc::default(), requests };
         let own = surveyor.clone();
         thread::Builder::new()
             .name("status-page".to_owned())
@@ -91,7 +90,7 @@ impl Surveyor {
     fn fresh(&self) -> Option<Document> {
         let shared = self.lock();
         let (at, document) = shared.latest.as_ref()?;
-        (self.clock.now() < *at + FRESH).then(|| document.clone())
+        (clock::now() < *at + FRESH).then(|| document.clone())
     }
 
     fn run(&self, mut access: Access, inbox: &Receiver<()>, done: &Waker) {
@@ -105,12 +104,12 @@ impl Surveyor {
                         access.keys = keys;
                         session = None;
                     }
-                    let opened = session.take().map_or_else(|| Session::open(&access, self.clock), Ok);
-                    let document = opened.and_then(|open| session.insert(open).survey(&access, self.clock));
+                    let opened = session.take().map_or_else(|| Session::open(&access), Ok);
+                    let document = opened.and_then(|open| session.insert(open).survey(&access));
                     session.take_if(|_| document.is_err());
                     let document =
                         document.map_err(|error| format!("the daemon does not report its status: {error}"));
-                    self.lock().latest = Some((self.clock.now(), document));
+                    self.lock().latest = Some((clock::now(), document));
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     session = None;
@@ -131,12 +130,12 @@ impl Surveyor {
         session: Option<&mut Session>,
     ) -> Result<(), RecvTimeoutError> {
         let Some(Session { connection, .. }) = session else { return inbox.recv_timeout(IDLE) };
-        let until = self.clock.now() + IDLE;
+        let until = clock::now() + IDLE;
         loop {
             let pause = connection.time_to_next_timer().unwrap_or(PAUSE_MAX).clamp(PAUSE_MIN, PAUSE_MAX);
             match inbox.recv_timeout(pause) {
                 // The next survey meets an I/O error too, and reports it.
-                Err(RecvTimeoutError::Timeout) if self.clock.now() < until => drop(connection.serve()),
+                Err(RecvTimeoutError::Timeout) if clock::now() < until => drop(connection.serve()),
                 received => return received,
             }
         }
@@ -151,27 +150,27 @@ struct Session {
 }
 
 impl Access {
-    fn connect(&self, clock: Clock) -> Result<Connection, Error> {
+    fn connect(&self) -> Result<Connection, Error> {
         let config = Config {
             network: NetworkId::of_cluster(&self.cluster),
             keys: self.keys.clone(),
             timeouts: Timeouts { retry: 2 * TIMEOUT, ..Timeouts::default() },
             ..Config::new(vec![self.addr])
         };
-        Connection::open(config, clock)
+        Connection::open(config)
     }
 }
 
 impl Session {
-    fn open(access: &Access, clock: Clock) -> Result<Self, Error> {
-        Ok(Self { connection: access.connect(clock)?, asked: BTreeSet::new(), overview: Overview::default() })
+    fn open(access: &Access) -> Result<Self, Error> {
+        Ok(Self { connection: access.connect()?, asked: BTreeSet::new(), overview: Overview::default() })
     }
 
     /// Queries this daemon's status, and then that of some other nodes concurrently. No majority is needed.
-    fn survey(&mut self, access: &Access, clock: Clock) -> Result<String, Error> {
+    fn survey(&mut self, access: &Access) -> Result<String, Error> {
         let Self { connection, asked, overview } = self;
         let addr = access.addr;
-        let now = || clock.now().saturating_since(Instant::ZERO);
+        let now = || clock::now().saturating_since(Instant::ZERO);
         let local = AdminTarget::Address(addr);
         connection.submit(local, AdminRequest::Status, 2 * TIMEOUT)?;
         let own = match connection.completion()?.map(|completion| completion.outcome).transpose()? {
@@ -189,7 +188,7 @@ impl Session {
         overview.observe(began, &own, survey.add(addr.to_string(), own.clone(), connection.details_of(node)));
         // Reconnect if a node has left, since the old connection would keep dialing its address.
         if !asked.is_subset(&own.nodes.iter().map(|row| row.addr).collect()) {
-            *connection = access.connect(clock)?;
+            *connection = access.connect()?;
             *asked = BTreeSet::new();
         }
         let mut others = BTreeMap::new();

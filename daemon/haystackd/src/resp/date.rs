@@ -15,7 +15,7 @@ const PERIOD: Duration = Duration::from_millis(100);
 /// A smaller change of their date is not worth waking the Redis threads.
 const STEP_MIN_MS: u64 = 100;
 
-/// What the nodes' wall clocks showed at the monotonic clock's zero, if they are heard. A step of this host's wall clock does
+/// What the nodes' wall clocks showed at the origin of the process's monotonic clock, if they are heard. A step of this host's wall clock does
 /// not change it, and so is noticed at once.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MajorityDate {

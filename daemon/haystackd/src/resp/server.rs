@@ -28,7 +28,7 @@ use super::stream::{Lingering, Stream};
 use super::threads::{Accepted, Answer, Mailbox, Message, Order};
 use super::timestamps;
 use super::workers::{WORKERS_MAX, Workers};
-use crate::clock::{self, Clock, ThreadClock};
+use crate::clock;
 use crate::config::Redelivery;
 use crate::config::resp::Resp;
 use crate::footprint::{self, process_bytes};
@@ -55,12 +55,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const DEAL_PAUSE: Duration = Duration::from_millis(1);
 /// How old the memory figure of `INFO` may be.
 const MEASURE_PERIOD: Duration = Duration::from_secs(1);
-/// The most time for which one step of the bulk lane counts.
-const BULK_STEP_MAX: Duration = Duration::from_millis(500);
 
 pub(super) struct Server {
     gateway: Gateway,
-    clock: ThreadClock,
+    /// The latest reading of the clock, unless the thread has slept since.
+    working_since: Option<Instant>,
     poll: Poll,
     socket: Socket,
     intake: Intake,
@@ -112,7 +111,6 @@ pub(super) struct Server {
 impl Server {
     pub(super) fn new(
         mut gateway: Gateway,
-        clock: Clock,
         mut socket: Socket,
         mut listeners: Vec<Listener>,
         memory: &Budget,
@@ -129,11 +127,10 @@ impl Server {
         }
         let waker = Waker::new(poll.registry(), WAKER)?;
         let workers = Workers::new(poll.registry().try_clone()?, WORKERS, &gateway, config.timeout);
-        let clock = ThreadClock::new(clock, gateway.is_bulk_lane().then_some(BULK_STEP_MAX));
         gateway.set_stream_bytes(if config.tls.is_some() { TLS_STREAM_BYTES } else { 0 });
         let server = Self {
             gateway,
-            measure_at: clock.now(),
+            measure_at: clock::now(),
             service: Service::Isolated,
             is_listening_resigned: false,
             logged: Service::Pending,
@@ -141,7 +138,7 @@ impl Server {
             level: None,
             date: MajorityDate::default(),
             refusals: Refusals::default(),
-            clock,
+            working_since: None,
             poll,
             socket,
             intake: Intake::default(),
@@ -176,7 +173,7 @@ impl Server {
 
     /// Serves until it has been stopped and every connection is closed.
     pub(super) fn run(mut self, mut mailbox: Mailbox, memory: Budget) -> io::Result<()> {
-        let mut janitor_at = self.clock.now();
+        let mut janitor_at = clock::now();
         let mut janitor = Janitor::new(memory, janitor_at);
         let mut events = Events::with_capacity(1024);
         loop {
@@ -191,12 +188,12 @@ impl Server {
                 }
             }
             let timeout = self.timeout(janitor_at);
-            self.clock.begin_sleep();
+            self.working_since = None;
             match self.poll.poll(&mut events, timeout) {
                 Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),
                 _ => {}
             }
-            let now = self.clock.now();
+            let now = self.now();
             self.gateway.set_time(now);
             for event in &events {
                 match event.token() {
@@ -222,12 +219,23 @@ impl Server {
             }
             janitor_at = janitor.run(now, None);
         }
-        let now = self.clock.now();
+        let now = self.now();
         self.gateway.client().close_sessions(now, now + Duration::from_secs(1));
         self.transmit(&mailbox);
-        self.gateway.client().close(self.clock.now());
+        self.gateway.client().close(clock::now());
         self.transmit(&mailbox);
         Ok(())
+    }
+
+    /// Reads the clock, and tells the gateway for how long this thread has worked since the last reading.
+    fn now(&mut self) -> Instant {
+        let now = clock::now();
+        if let Some(since) = self.working_since.replace(now)
+            && let Some(delay) = self.gateway.note_work(since, now)
+        {
+            self.workers.postpone_deadlines(delay);
+        }
+        now
     }
 
     fn next_accept(&self) -> Option<Instant> {
@@ -290,8 +298,8 @@ impl Server {
             || !self.handshaking.is_empty()
     }
 
-    fn timeout(&self, janitor_at: Instant) -> Option<Duration> {
-        let now = self.clock.now();
+    fn timeout(&mut self, janitor_at: Instant) -> Option<Duration> {
+        let now = self.now();
         let has_work = self.has_local_input || self.is_busy();
         let others = [
             self.next_accept(),
@@ -398,13 +406,13 @@ impl Server {
         for _ in 0..self.handshaking.len().min(HANDSHAKES_BUDGET) {
             self.handshaking.pop_front().into_iter().for_each(|id| self.read(id));
         }
-        let now = self.clock.now();
+        let now = self.now();
         if self.measure_at <= now {
             self.measure_at = now + MEASURE_PERIOD;
             self.gateway.set_resident_bytes(process_bytes("VmRSS:").unwrap_or(0));
             self.stores_records |= self.gateway.has_sole_volatile_replica() && !self.gateway.is_bulk_lane();
         }
-        self.gateway.run(now, self.date.correct(now + self.clock.skipped(), clock::unix_millis()));
+        self.gateway.run(now, self.date.correct(now, clock::unix_millis()));
         // This precedes the closes, since clients reconnect at once.
         let is_current = self.wanted_service() == self.service
             && self.gateway.is_resigning() == self.is_listening_resigned
@@ -518,7 +526,7 @@ impl Server {
     /// Sends the client's datagrams, and the answers to forwarded units.
     fn transmit(&mut self, mailbox: &Mailbox) {
         let (channel, inbox) = mailbox.channel();
-        let now = self.clock.now();
+        let now = self.now();
         let (_, to_wake) = channel.send(inbox, (&mut self.outflow, &self.socket), DATAGRAMS_BUDGET, |out| {
             let datagram = self.gateway.client().append_transmit(now, out);
             self.has_unsent = datagram.is_some();
@@ -621,7 +629,7 @@ impl Server {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 self.gateway.handle_tls_failure();
-                self.refusals.tls(&self.log, self.clock.now(), stream.socket.peer_addr().ok(), error);
+                self.refusals.tls(&self.log, clock::now(), stream.socket.peer_addr().ok(), error);
                 return self.close(id, true);
             }
             Err(_) => return self.close(id, false),
@@ -643,7 +651,7 @@ impl Server {
         if self.gateway.is_finished(id) {
             let may_wait = !self.is_stopping && !self.gateway.is_resigning();
             let is_sending = !stream.is_flushed()
-                || may_wait && self.kernel_buffers.awaits_drain(self.clock.now(), id, stream);
+                || may_wait && self.kernel_buffers.awaits_drain(clock::now(), id, stream);
             if is_sending && !self.gateway.is_abandoned(id) {
                 return;
             }
@@ -653,7 +661,7 @@ impl Server {
                 && let Some(stream) = self.streams.swap_remove(&id)
             {
                 self.kernel_buffers.forget(id);
-                return self.receipts.push(self.clock.now(), id, stream.socket);
+                return self.receipts.push(clock::now(), id, stream.socket);
             }
             self.close(id, true);
         }
@@ -668,7 +676,7 @@ impl Server {
             // A reset frees the kernel's buffer at once. This fails only if the connection has ended.
             let _ = SockRef::from(&stream.socket).set_linger(Some(Duration::ZERO));
         } else if is_orderly {
-            self.lingering.push(self.clock.now(), id, *stream, &mut self.buffer);
+            self.lingering.push(clock::now(), id, *stream, &mut self.buffer);
         }
     }
 }

@@ -92,6 +92,12 @@ impl Workers {
         self.slots.iter().flatten().filter_map(due).min()
     }
 
+    /// Gives the running batches more time, since they may have waited for this thread.
+    pub(super) fn postpone_deadlines(&mut self, delay: Duration) {
+        let batches = self.slots.iter_mut().flatten().filter_map(|worker| worker.batch.as_mut());
+        batches.for_each(|(_, deadline)| *deadline += delay);
+    }
+
     pub(super) fn handle_event(&mut self, now: Instant, at: usize, gateway: &mut Gateway) {
         self.serve(now, at, true, gateway);
     }

@@ -17,7 +17,7 @@ use slog::{Logger, info, warn};
 
 use super::ceiling;
 use crate::advice;
-use crate::clock::{self, Clock};
+use crate::clock;
 use crate::config::memory::Ceilings;
 use crate::disk::{FileDisk, Room};
 use crate::error::Failure;
@@ -66,7 +66,6 @@ pub(crate) fn open(
     let config = config.clone();
     let rng = Rng::from_seed(random::bytes()?);
     let bytes_read = disk.bytes_read();
-    let clock = Clock::start();
     let path = dir.to_owned();
     let open_log = log.clone();
     let open = move || {
@@ -108,7 +107,7 @@ pub(crate) fn open(
         ceiling::record(&path, ceilings.configured());
         Ok(Start::Opened(Box::new(opened)))
     };
-    let began = clock.now();
+    let began = clock::now();
     let mut reported = 0;
     let mut logged = 0;
     let mut next_log = began;
@@ -119,8 +118,8 @@ pub(crate) fn open(
         if has_advanced {
             reporter.progress(&format!("replaying the state directory: {} MiB read", read >> 20));
         }
-        if clock.now() >= next_log {
-            next_log = clock.now() + LOG_INTERVAL;
+        if clock::now() >= next_log {
+            next_log = clock::now() + LOG_INTERVAL;
             if std::mem::replace(&mut logged, read) < read {
                 info!(log, "replaying the state directory"; "read_bytes" => read);
             } else {
@@ -148,7 +147,7 @@ pub(crate) fn open(
     opened.notices.iter().for_each(|notice| advice::log_notice(log, dir, opened.node, notice));
     info!(log, "state directory opened"; "id" => opened.node.short(), "replicas" => opened.stored.replicas.len(),
         "read_bytes" => bytes_read.load(Ordering::Relaxed),
-        "took_ms" => clock.now().saturating_since(began).as_millis() as u64);
+        "took_ms" => clock::now().saturating_since(began).as_millis() as u64);
     Ok(Some(Start::Opened(opened)))
 }
 

@@ -11,7 +11,7 @@ use haystack_wire::message::directory::PartitionMap;
 use super::answer;
 use crate::core::data::{Control, Request};
 use crate::core::{AdminTarget, Answer, Completion, OpId, Operation};
-use crate::event_loop::EventLoop;
+use crate::event_loop::{self, EventLoop};
 
 /// The socket is serviced after this many submissions, so that sending overlaps with submitting.
 const SUBMISSIONS_PER_TURN: u32 = 64;
@@ -67,7 +67,7 @@ impl Driver {
         if self.tend().is_err() {
             return KEEPER_SLEEP_MAX;
         }
-        let now = self.io.now();
+        let now = event_loop::now();
         let due = self.io.client.poll_timeout().map_or(KEEPER_SLEEP_MAX, |due| due.saturating_since(now));
         let most = if self.io.client.outstanding() > 0 { KEEPER_PAUSE } else { KEEPER_SLEEP_MAX };
         let pause = due.clamp(KEEPER_PAUSE, most);
@@ -79,7 +79,7 @@ impl Driver {
     pub(super) fn connect(&mut self) -> Result<(), Error> {
         let deadline = self.deadline();
         while !self.io.is_connected() {
-            let now = self.io.now();
+            let now = event_loop::now();
             if now >= deadline || self.io.client.is_incompatible(now) {
                 return Err(Error::Unreachable(self.io.client.connection_wait(now)));
             }
@@ -91,7 +91,9 @@ impl Driver {
     /// Waits until a daemon has sent its partition map.
     pub(super) fn map(&mut self) -> Result<&PartitionMap, Error> {
         let deadline = self.deadline();
-        while !self.io.has_map() && self.io.now() < deadline && !self.io.client.is_incompatible(self.io.now())
+        while !self.io.has_map()
+            && event_loop::now() < deadline
+            && !self.io.client.is_incompatible(event_loop::now())
         {
             self.turn(deadline)?;
         }
@@ -119,19 +121,19 @@ impl Driver {
             return Err(Error::Busy);
         }
         let bytes = request.bytes();
-        while !self.io.client.has_room_for(bytes) && self.io.now() < deadline {
+        while !self.io.client.has_room_for(bytes) && event_loop::now() < deadline {
             self.turn(deadline)?;
             self.harvest();
         }
-        self.io.client.submit_via(self.io.now(), request, via, deadline)
+        self.io.client.submit_via(event_loop::now(), request, via, deadline)
     }
 
     pub(super) fn completion(&mut self, wait: Duration) -> Result<Option<Completion>, Error> {
-        let until = self.io.now() + wait;
+        let until = event_loop::now() + wait;
         self.harvest();
         let mut is_late = false;
         while self.ready.is_empty() && self.io.client.outstanding() > 0 && !is_late {
-            is_late = self.io.now() >= until;
+            is_late = event_loop::now() >= until;
             self.turn(until)?;
             self.harvest();
         }
@@ -181,7 +183,7 @@ impl Driver {
     }
 
     fn deadline(&self) -> Instant {
-        self.io.now() + self.timeout
+        event_loop::now() + self.timeout
     }
 
     /// Waits for the result of `op`. Other results are kept for `completion`.

@@ -22,7 +22,7 @@ use haystack_wire::message::{ClientMessage, ServerMessage};
 use super::driver::Driver;
 use super::{CasOutcome, Connection, Options, Resolved};
 use crate::core::{AdminTarget, Answer, Operation};
-use crate::event_loop::{Clock, EventLoop};
+use crate::event_loop::{self, EventLoop};
 
 type Daemon = haystack_fake::Daemon<Store>;
 
@@ -177,9 +177,9 @@ fn dropping_a_connection_does_not_hang_on_a_silent_daemon() {
     let (daemon, mut connection) = connected();
     connection.put("a", "1").unwrap();
     daemon.script(|store| store.is_silent = true);
-    let clock = Clock::start();
+    let begun = event_loop::now();
     drop(connection);
-    let took = clock.now() - Instant::ZERO;
+    let took = event_loop::now() - begun;
     assert!(took < Duration::from_secs(2), "{took:?}");
 }
 

@@ -8,7 +8,7 @@ use super::shared::Owned;
 use super::task::State;
 use super::{Client, ClientError, Condition, own};
 use crate::core::data::{Lease, LeaseState};
-use crate::event_loop::seeded_rng;
+use crate::event_loop::{self, seeded_rng};
 
 const DEFAULT_TTL: Duration = Duration::from_secs(15);
 
@@ -84,13 +84,13 @@ impl LockGuard {
 
     /// Whether the lock is still held. Once false, it stays false.
     pub fn is_held(&self) -> bool {
-        self.task.with(|state| matches!(state.machine.state(self.task.now()), LeaseState::Held { .. }))
+        self.task.with(|state| matches!(state.machine.state(event_loop::now()), LeaseState::Held { .. }))
     }
 
     /// The time for which the lock remains exclusive even if no further renewal succeeds. Zero once the lock is lost.
     pub fn remaining(&self) -> Duration {
         self.task.with(|state| {
-            let now = self.task.now();
+            let now = event_loop::now();
             match state.machine.state(now) {
                 LeaseState::Held { valid_until, .. } => valid_until.saturating_since(now),
                 _ => Duration::ZERO,
@@ -101,7 +101,7 @@ impl LockGuard {
     /// Completes when the lock is lost. If renewals fail, this happens shortly before the lock expires. If another
     /// client changes or deletes the key, it happens at the next renewal.
     pub async fn lost(&self) {
-        let lost = self.task.until(|state| match state.machine.state(self.task.now()) {
+        let lost = self.task.until(|state| match state.machine.state(event_loop::now()) {
             LeaseState::Held { .. } => None,
             _ => Some(Ok(())),
         });
@@ -119,7 +119,7 @@ impl LockGuard {
         }
         self.task.with(|state| state.machine.release());
         self.task.schedule();
-        let released = self.task.until(|state| match state.machine.state(self.task.now()) {
+        let released = self.task.until(|state| match state.machine.state(event_loop::now()) {
             LeaseState::Releasing => Some(Err(state.map_error.clone()?.into())),
             LeaseState::Failed(error) => Some(Err(error.into())),
             _ => Some(Ok(())),
@@ -154,14 +154,13 @@ impl Client {
         let owner = Lease::owner(&options.label, u128::from_le_bytes(seeded_rng()?.bytes()));
         let waits = options.wait != Some(Duration::ZERO);
         let lease = Lease::new(name.clone(), owner.clone(), options.ttl, waits)?;
-        let deadline = options
-            .wait
-            .map(|limit| if waits { self.shared.clock.now() + limit } else { self.task_deadline() });
+        let deadline =
+            options.wait.map(|limit| if waits { event_loop::now() + limit } else { self.task_deadline() });
         let task = Owned::start(&self.shared, lease, self.timeout, deadline);
         // Ends the wait on an error, when the lock is acquired, or when contact with the partition is lost or regained.
         // The result is the key's version (if the lock is held) and whether there is contact.
         let check = |state: &mut State<Lease>, had_contact: bool| {
-            let now = task.now();
+            let now = event_loop::now();
             let error = match state.machine.state(now) {
                 LeaseState::Held { .. } => return Some(Ok((state.machine.version(), true))),
                 LeaseState::Taken { owner } => ClientError::LockHeld { owner },

@@ -17,7 +17,7 @@ use super::error::ClientError;
 use super::task::{Machine, State, Task};
 use super::thread::{CALLS_MAX, Call, Control, Output, Running, Signals, TaskId, Thread, Work};
 use crate::core::{Limits, OPERATIONS_LIMIT};
-use crate::event_loop::{Clock, EventLoop};
+use crate::event_loop::{self, EventLoop};
 use crate::options::Options;
 
 /// The maximum number of calls queued for the I/O thread. Further callers wait.
@@ -25,7 +25,6 @@ const QUEUE_MAX: usize = 256;
 
 /// What all clones of a handle share. Dropping it ends the thread.
 pub(super) struct Shared {
-    pub(super) clock: Clock,
     pub(super) limits: Limits,
     calls: async_channel::Sender<Call>,
     controls: mpsc::Sender<Control>,
@@ -47,19 +46,18 @@ impl Shared {
         config.limits.operations = OPERATIONS_LIMIT;
         config.limits.bytes = usize::MAX;
         let io = EventLoop::new(NodeId, config, names, send_errors, key_source)?;
-        let clock = io.clock;
         let waker = io.waker()?;
         let signals = Arc::<Signals>::default();
         let (calls, call_queue) = async_channel::bounded(QUEUE_MAX);
         let (controls, control_queue) = mpsc::channel();
         let state = Thread::new(io, limits, Arc::clone(&signals), call_queue, control_queue);
         let thread = Some(spawn("haystack-io", move || state.run())?);
-        Ok((Self { clock, limits, calls, controls, signals, waker, next_task: 0.into(), thread }, timeout))
+        Ok((Self { limits, calls, controls, signals, waker, next_task: 0.into(), thread }, timeout))
     }
 
     pub(super) async fn call(&self, work: Work, timeout: Duration) -> Result<Output, ClientError> {
         let (reply, result) = async_channel::bounded(1);
-        let call = Call { work, deadline: self.clock.now() + timeout, reply };
+        let call = Call { work, deadline: event_loop::now() + timeout, reply };
         self.calls.send(call).await.map_err(|_| self.failure())?;
         self.wake();
         result.recv().await.map_err(|_| self.failure())?
@@ -124,10 +122,6 @@ impl<M> Owned<M> {
         let task = Task::new(machine);
         shared.control(Control::Start(id, Running::new(task.clone(), timeout, alarm)));
         Self { id, task, shared: Arc::clone(shared) }
-    }
-
-    pub(super) fn now(&self) -> Instant {
-        self.shared.clock.now()
     }
 
     pub(super) fn with<T>(&self, access: impl FnOnce(&mut State<M>) -> T) -> T {

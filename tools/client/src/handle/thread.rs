@@ -15,7 +15,7 @@ use super::error::ClientError;
 use super::task::{Machine, Task};
 use crate::core::data::{Request, Tag};
 use crate::core::{Answer, Completion, Limits, OPERATIONS_LIMIT, OpId};
-use crate::event_loop::EventLoop;
+use crate::event_loop::{self, EventLoop};
 
 /// The maximum number of calls, and likewise of control messages, handled between two polls of the sockets.
 const BATCH: usize = 256;
@@ -151,7 +151,7 @@ impl Thread {
             // Use a swap, not a store, so that everything queued before the flag was last set is visible to this
             // thread.
             self.signals.is_awake.swap(false, Ordering::AcqRel);
-            let now = self.io.now();
+            let now = event_loop::now();
             self.deliver(now);
             let mut has_more = self.take_controls(now);
             self.poll_tasks(now);

@@ -16,6 +16,7 @@ use super::shared::Owned;
 use super::{Client, ClientError, ResumeToken, own};
 use crate::CollectionType;
 use crate::core::data::{TypedEvent, Watcher};
+use crate::event_loop;
 
 /// The keys that [`Client::watch_with`] watches, and the position from which it starts.
 #[derive(Clone, Debug)]
@@ -212,7 +213,7 @@ impl Client {
                 return Some(Err(error.clone().into()));
             }
             let timeout = || watcher.last_error().cloned().unwrap_or(Error::Timeout(Wait::Daemon));
-            let error = state.map_error.clone().or_else(|| (task.now() >= deadline).then(timeout))?;
+            let error = state.map_error.clone().or_else(|| (event_loop::now() >= deadline).then(timeout))?;
             Some(Err(error.into()))
         });
         established.await?;

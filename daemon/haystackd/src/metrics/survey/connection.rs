@@ -14,7 +14,7 @@ use haystack_wire::message::details::Details;
 use haystack_wire::rng::Rng;
 use mio::{Events, Interest, Poll, Token};
 
-use crate::clock::Clock;
+use crate::clock;
 use crate::random;
 
 /// The longest UDP datagram, in bytes.
@@ -33,7 +33,6 @@ const TRANSIENT: [ErrorKind; 5] = [
 /// A client and its sockets. Dropping it closes the links.
 pub(super) struct Connection {
     client: Client,
-    clock: Clock,
     poll: Poll,
     /// One each for IPv4 and IPv6, opened on first use.
     sockets: [Option<Socket>; 2],
@@ -41,12 +40,12 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn open(config: Config, clock: Clock) -> Result<Self, Error> {
+    pub(super) fn open(config: Config) -> Result<Self, Error> {
         let poll = Poll::new().map_err(|error| Error::io("opening the event queue", &error))?;
         let seed = random::bytes()
             .map_err(|error| Error::io("generating random bytes", &io::Error::other(error.to_string())))?;
-        let client = Client::new(config, clock.now(), Rng::from_seed(seed))?;
-        Ok(Self { client, clock, poll, sockets: [None, None], buffer: vec![0; DATAGRAM_MAX] })
+        let client = Client::new(config, clock::now(), Rng::from_seed(seed))?;
+        Ok(Self { client, poll, sockets: [None, None], buffer: vec![0; DATAGRAM_MAX] })
     }
 
     pub(super) fn submit(
@@ -55,7 +54,7 @@ impl Connection {
         request: AdminRequest,
         timeout: Duration,
     ) -> Result<OpId, Error> {
-        let now = self.clock.now();
+        let now = clock::now();
         self.client.submit(now, Request::admin(target, request), now + timeout)
     }
 
@@ -85,13 +84,13 @@ impl Connection {
 
     /// The time until [`serve`](Self::serve) is due, if no datagram arrives.
     pub(super) fn time_to_next_timer(&self) -> Option<Duration> {
-        let now = self.clock.now();
+        let now = clock::now();
         self.client.poll_wakeup(now).map(|due| due.saturating_since(now))
     }
 
     /// Handles datagrams and timers, and sends what is due, without waiting. Returns whether datagrams may be left.
     pub(super) fn serve(&mut self) -> Result<bool, Error> {
-        let now = self.clock.now();
+        let now = clock::now();
         let mut has_more = false;
         for socket in self.sockets.iter().flatten() {
             let mut budget = READ_BUDGET;
@@ -144,7 +143,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let now = self.clock.now();
+        let now = clock::now();
         self.client.close(now);
         // If this fails, the daemons time the links out.
         drop(self.flush(now));
