@@ -6,13 +6,14 @@ use core::fmt;
 
 use crate::datagram::Levels;
 
-/// Declares each feature under the level that adds it. The last level is [`Level::LATEST`].
+/// Declares each feature under the level that adds it. The last level is [`Level::LATEST`], which is [`Level::OLDEST`] if
+/// the table is empty.
 macro_rules! levels {
-    ($($level:literal => { $($(#[$doc:meta])+ $name:ident,)+ })+) => {
+    ($($level:literal => { $($(#[$doc:meta])+ $name:ident,)+ })*) => {
         /// Something that a node may use only once its peers are known to understand it.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Feature {
-            $($($(#[$doc])+ $name,)+)+
+            $($($(#[$doc])+ $name,)+)*
         }
 
         impl Feature {
@@ -20,58 +21,22 @@ macro_rules! levels {
             #[inline]
             pub const fn level(self) -> Level {
                 match self {
-                    $($(Self::$name)|+ => Level($level),)+
+                    $($(Self::$name)|+ => Level($level),)*
                 }
             }
         }
 
         impl Level {
             /// The highest level that this release supports.
-            pub const LATEST: Self = Self(*[$($level),+].last().expect("the table has a level"));
+            pub const LATEST: Self = Self(*[Self::OLDEST.0, $($level),*].last().expect("the array has a level"));
         }
     };
 }
 
 // A released level never changes. Put a new feature under a level that no release has. The features of `Level::OLDEST` and
-// below are not listed, since every peer has them.
-levels! {
-    9 => {
-        /// The concern of a node that is in memory mode without having been told so. Only the receiver must support it.
-        MemoryModeConcern,
-        /// Flushes that spare named locks: `Flush::spares_locks`, `Query::ListFlushable` and `Test::Flushable`.
-        SparedLocks,
-        /// `Call::SetOrigin`, and the snapshots of partitions that have applied it.
-        ClockOrigin,
-        /// Latches on scopes, and envelopes around the `Stage` calls of their commits.
-        Scopes,
-        /// Envelopes around the `Decide` of a large commit, which may then leave absent keys unlocked.
-        UnlockedKeys,
-        /// `PeerMessage::Site`, and the hold on a restarted main site.
-        SiteHold,
-        /// `PeerMessage::NodeReport`. Only the receiver must support it.
-        NodeReports,
-        /// `CONFIG SET` of `timeout` and `tcp-keepalive`, which an older daemon would ignore.
-        IdleSettings,
-        /// The filter `MAXAGE` of `CLIENT KILL` and `CLIENT LIST`, which an older daemon would not answer.
-        AgeFilter,
-        /// `Query::IdleTime`.
-        IdleTimes,
-        /// The refusals and responses that `Outcome::without_reasons` replaces. Only the ends of the link must support it.
-        Reasons,
-        /// Renames that copy nothing: `Base::Adopted` and `Patch::source`.
-        Adoption,
-        /// `Select::Fields`.
-        FieldLists,
-        /// Users with databases or a key, and the owners of sessions. `PeerMessage::ForwardFor` needs it only of the link's ends.
-        Grants,
-        /// `Query::WatchWhole`.
-        WholeChanges,
-        /// The registries of Redis functions.
-        Functions,
-        /// Deadlines of hash fields.
-        FieldExpiry,
-    }
-}
+// below are not listed, since every peer has them. An entry has the form `10 => { Name, }`, with one documented name
+// per line.
+levels! {}
 
 /// The level that a cluster is at, or the highest that a node supports. It has the features of all lower levels too.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -82,8 +47,9 @@ impl Level {
     /// The level of stored state that names none.
     pub const FIRST: Self = Self(1);
 
-    /// The level of the previous release. Every peer supports it, so its features need no check.
-    pub const OLDEST: Self = Self(8);
+    /// The level of the previous release. A handshake fails unless the peer supports it, so its features need no check. That
+    /// holds even while a cluster's stored level is lower, because applying a log entry never depends on the level.
+    pub const OLDEST: Self = Self(9);
 
     /// The level that reserves the key prefixes in [`LEVEL_4_PREFIXES`](crate::database::LEVEL_4_PREFIXES).
     const RESERVING: Self = Self(4);

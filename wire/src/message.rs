@@ -133,9 +133,9 @@ use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ViewId};
 use crate::rope::Rope;
 use access::Caller;
 use actions::{ACTIONS_LIMIT, Action, ActionRecord};
-use admin::{AdminReply, AdminRequest, ReplicaReport};
+use admin::{AdminReply, AdminRequest};
 use broadcast::BroadcastMessage;
-use caches::{CacheReport, CacheUsage};
+use caches::CacheReport;
 use client::{KEY_LIMIT, Reply, Request};
 use copies::{Inventory, Reference};
 use details::Details;
@@ -144,16 +144,16 @@ use election::{GroupHeartbeat, LEADER_CHECK_MIN, LEADER_CHECKS_LIMIT, LeaderChec
 use format::{Addr, Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
 use gateways::GatewayReport;
 use health::{Checkup, Probe};
-use inspection::{Findings, Question, RedisLoad};
+use inspection::{Findings, Question};
 use maintenance::{Maintenance, Mandate, Profile};
 use membership::{Beat, Gossip};
-use memory::{Footprint, MemoryReport};
+use memory::MemoryReport;
 use recency::RecencyMessage;
 use report::NodeReport;
 use shared::{Change, Reading, SharedMessage};
 use sites::SiteMessage;
 use snapshot::Part;
-use splitting::{LoadReport, ModeSetting, OVERSIZED_MAX, Oversized};
+use splitting::{LoadReport, ModeSetting};
 use view::ViewMessage;
 
 /// Longest message that links carry: 16 MiB.
@@ -251,13 +251,6 @@ pub enum PeerMessage {
         /// The request ID, echoed in the reply.
         mark: u64,
     },
-    /// A part of a [`NodeReport`] in its older form. Class 2.
-    Report {
-        /// The ID of the request being answered.
-        mark: u64,
-        /// The replicas.
-        replicas: Vec<ReplicaReport>,
-    },
     /// The answer to a forwarded request. Class 2.
     Forwarded {
         /// The token of the forwarded request.
@@ -346,8 +339,6 @@ pub enum PeerMessage {
         /// The change.
         setting: ModeSetting,
     },
-    /// A part of a [`NodeReport`] in its older form. Class 2.
-    Oversized(Vec<Oversized>),
     /// The state of the sender's Redis port. Class 1: each report replaces the previous one.
     ///
     /// It travels as a datagram while the sender does not hear the receiver.
@@ -372,10 +363,6 @@ pub enum PeerMessage {
         /// The answer.
         findings: Box<Findings>,
     },
-    /// A part of a [`NodeReport`] in its older form. Class 2.
-    RedisLoad(RedisLoad),
-    /// A part of a [`NodeReport`] in its older form. Class 2.
-    Footprint(Footprint),
     /// A measurement of the path. Class 0, fair-loss.
     Probe(Box<Probe>),
     /// The sender's health and settings. Class 0, fair-loss.
@@ -397,8 +384,6 @@ pub enum PeerMessage {
     Action(Box<Action>),
     /// What caches can free on the sender, and the room that is needed. Class 1: each report replaces the previous one.
     Caches(Box<CacheReport>),
-    /// A part of a [`NodeReport`] in its older form. Class 2.
-    CacheUsage(Box<CacheUsage>),
     /// The use of cached keys. Class 3.
     Recency(Box<RecencyMessage>),
     /// Whether a site was promoted while a node was down. Class 1, so that the map precedes the answer.
@@ -581,7 +566,6 @@ tagged!(PeerMessage {
     6 => Forward { token: Plain, request: Plain },
     7 => Forwarded { token: Plain, reply: Plain },
     10 => ReportPull { mark: Mark },
-    11 => Report { mark: Mark, replicas: Many::of(HEARTBEATS_LIMIT, admin::REPORT_MIN, Plain) },
     8 => Gossip(gossip: Boxed),
     9 => Beat(beat: Plain),
     12 => View(message: Plain),
@@ -600,14 +584,11 @@ tagged!(PeerMessage {
     25 => Misaddressed { addr: Addr },
     26 => Load(report: Boxed),
     27 => SetMode { mark: Mark, setting: Plain },
-    28 => Oversized(partitions: Many::cut(OVERSIZED_MAX, 3, Plain)),
     29 => CheckLeader(checks: Many::of(LEADER_CHECKS_LIMIT, LEADER_CHECK_MIN, Plain)),
     30 => LeaderConfirmed(checks: Many::of(LEADER_CHECKS_LIMIT, LEADER_CHECK_MIN, Plain)),
     31 => Gateway(report: Plain),
     32 => Inspect { token: Plain, id: Mark, is_admin: Flag, question: Boxed },
     33 => Inspected { token: Plain, id: Mark, findings: Boxed },
-    34 => RedisLoad(load: Plain),
-    35 => Footprint(footprint: Plain),
     36 => VotedForward { token: Plain, vote: Plain, request: Plain },
     37 => Probe(probe: Boxed),
     38 => Checkup(checkup: Boxed),
@@ -616,7 +597,6 @@ tagged!(PeerMessage {
     41 => Mandate(mandate: Plain),
     42 => Action(action: Boxed),
     43 => Caches(report: Boxed),
-    44 => CacheUsage(usage: Boxed),
     45 => Recency(message: Boxed),
     46 => Site(message: Boxed),
     47 => NodeReport { mark: Mark, report: Boxed },

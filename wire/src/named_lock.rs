@@ -22,7 +22,8 @@ pub fn is_owner(value: &[u8]) -> bool {
         && digits.iter().all(u8::is_ascii_hexdigit)
 }
 
-/// Clients before 0.6.0 write no mark. Their library's label is `pid N`, and that of `haystackctl` is `pid N on HOST`.
+/// A stored lock of a client before 0.6.0 has no mark. The library's label is `pid N`, and that of
+/// `haystackctl` is `pid N on HOST`.
 fn is_default_label(label: &[u8]) -> bool {
     let Some(rest) = label.strip_prefix(b"pid ") else { return false };
     let (pid, host) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());

@@ -129,10 +129,6 @@ pub struct Limits {
     pub allows_moves: bool,
     /// Whether a unit reads and writes only parts of long strings. A large commit cannot hold such writes.
     pub allows_patches: bool,
-    /// Whether the leaders can list the fields of a hash without their values.
-    pub allows_field_lists: bool,
-    /// Whether all replicas know the deadlines of hash fields.
-    pub allows_field_expiry: bool,
     /// The lane that has these limits.
     pub lane: Lane,
 }
@@ -158,8 +154,6 @@ impl Limits {
         allows_cuts: false,
         allows_moves: false,
         allows_patches: true,
-        allows_field_lists: false,
-        allows_field_expiry: false,
         lane: Lane::Ordinary,
     };
 

@@ -44,7 +44,7 @@ impl Finalizer {
 mod tests {
     use super::*;
 
-    const OLD: Option<Level> = Some(Level::OLDEST);
+    const OLD: Option<Level> = Some(Level::LATEST.previous());
     const NEW: Option<Level> = Some(Level::LATEST);
 
     /// Whether the latest level is due after each of these reports, which are given with their hours.

@@ -113,8 +113,10 @@ pub struct Config {
     pub repair_after: Duration,
     /// Replaces `repair_after` for durable nodes, which are worth a longer wait because they restart with their data.
     pub repair_after_durable: Duration,
-    /// The highest feature level that the node supports. Tests lower it to stand in for an older release.
+    /// The highest feature level that the node supports. Tests change it to stand in for another release.
     pub feature_level: Level,
+    /// Whether the node asks for a higher level by itself. Tests clear it to keep a cluster at its first level.
+    pub raises_level: bool,
     /// The level at which tests bootstrap a cluster, to stand in for the data of an older release.
     pub first_level: Option<Level>,
     /// For how long all members must have supported a higher feature level before the cluster raises its own.
@@ -209,6 +211,7 @@ impl Config {
             repair_after: Duration::from_secs(10),
             repair_after_durable: Duration::from_secs(300),
             feature_level: Level::LATEST,
+            raises_level: true,
             first_level: None,
             finalize_after: haystack_coordinator::finalizer::FINALIZE_AFTER,
             storage: StorageLimits::default(),
@@ -286,8 +289,7 @@ impl Config {
         haystack_wire::link::Limits {
             assembly_bytes: self.links.assembly_bytes.min(bytes / 2),
             unacknowledged_bytes: self.links.unacknowledged_bytes.min(bytes),
-            // A node with a lower level stands in for an earlier release, and those announce no levels.
-            levels: (self.feature_level == Level::LATEST).then(|| Level::LATEST.window()),
+            levels: self.links.levels.or_else(|| Some(Level::LATEST.window())),
             ..self.links
         }
     }

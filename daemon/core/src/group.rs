@@ -19,7 +19,6 @@ mod inputs;
 mod lagging;
 mod large;
 mod latches;
-mod levels;
 mod lock_queues;
 mod machine;
 mod merged;
@@ -89,7 +88,6 @@ pub(crate) use clock::Dates;
 pub use image::Image;
 #[cfg(feature = "fault-injection")]
 pub(crate) use large::large_call;
-pub(crate) use levels::exceeds_level;
 pub use machine::Machine;
 pub(crate) use machine::{Collected, Shape};
 pub use requests::Headroom;

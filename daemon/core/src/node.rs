@@ -850,10 +850,6 @@ impl Node {
         if batch::read_into(bytes, &mut messages).is_err() {
             self.transport.count_malformed();
         }
-        if self.control.cluster().profiles().is_outdated(from) {
-            // The profile precedes all consensus messages. Gossip also arrives outside links, and names the node.
-            messages.retain(|message| matches!(message, PeerMessage::Profile(_) | PeerMessage::Gossip(_)));
-        }
         self.worker.prefetch_messages(&messages);
         for message in messages.drain(..) {
             match message {

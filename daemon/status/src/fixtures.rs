@@ -70,7 +70,7 @@ pub(crate) fn status_of(number: u8) -> Status {
     Status {
         node: node(number),
         name: format!("n{number}"),
-        version: "0.1.0".to_owned(),
+        version: "0.7.0".to_owned(),
         standing: Standing::Member,
         waits_for: String::new(),
         cluster: Some(ClusterId([9; 16])),

@@ -54,7 +54,11 @@ pub(crate) fn refusal(view: &View, node: &NodeStatus) -> Option<String> {
 /// Why the nodes of this release refuse Redis clients, if the cluster has such nodes and its level is too low for them.
 pub(crate) fn obstacle(view: &View) -> Option<String> {
     let levels = Levels::of(view);
-    levels.current.obstacle().filter(|_| !view.groups.is_empty() && levels.newest.includes(Level::LATEST))
+    // The previous release serves at a lower level. If this one adds no level, only the version tells them apart.
+    let statuses = view.answers.iter().map(|(_, status)| status).chain([&view.base]);
+    let has_this_release = !Level::OLDEST.includes(levels.newest)
+        || statuses.map(|status| &status.version).any(|version| version == env!("CARGO_PKG_VERSION"));
+    levels.current.obstacle().filter(|_| !view.groups.is_empty() && has_this_release)
 }
 
 /// The level that `upgrade finalize` would raise the cluster to, if all members are known to allow it.

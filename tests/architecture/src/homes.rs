@@ -81,7 +81,10 @@ fn no_feature_is_gated_at_or_below_the_previous_releases_level() {
 
     let oldest: u32 = oldest.unwrap().parse().unwrap();
     let gated = Vec::from_iter(lines().filter_map(|text| text.strip_suffix(" => {")?.parse::<u32>().ok()));
-    assert!(!gated.is_empty(), "the rule finds no table of levels, so it is outdated");
+    assert!(
+        lines().any(|text| text.starts_with("levels! {")),
+        "the rule finds no table of levels, so it is outdated"
+    );
     let stale = gated.iter().filter(|level| **level <= oldest);
     report(&Vec::from_iter(
         stale.map(|level| {

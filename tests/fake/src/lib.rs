@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use haystack_wire::ids::{Boot, DEFAULT_CLUSTER_NAME, LinkEnd, NetworkId, NodeId};
 use haystack_wire::keys::{KeyRing, Role};
+use haystack_wire::level::Level;
 use haystack_wire::link::{Endpoint, EndpointConfig, Limits, LinkEvent, LinkId};
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::details::Details;
@@ -29,7 +30,7 @@ pub fn config(node: NodeId) -> EndpointConfig {
         network: NetworkId::of_cluster(DEFAULT_CLUSTER_NAME),
         keys: KeyRing::empty(),
         accepts: true,
-        limits: Limits::default(),
+        limits: Limits { levels: Some(Level::LATEST.window()), ..Limits::default() },
     }
 }
 

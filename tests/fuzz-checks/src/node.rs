@@ -18,6 +18,7 @@ use haystack_wire::codec::encode_whole;
 use haystack_wire::frame::{Class, Frame, Part, decode_frames};
 use haystack_wire::ids::{Boot, Epoch, GroupId, HistoryId, LinkEnd, LogIndex, NodeId, SessionId, Slot};
 use haystack_wire::keys::{KeyRing, Role};
+use haystack_wire::level::Level;
 use haystack_wire::link::{Endpoint, EndpointConfig, Limits};
 use haystack_wire::message::admin::{AdminRequest, SlotRange};
 use haystack_wire::message::client::{Command, Expect, Request, RequestBody, Write};
@@ -156,7 +157,7 @@ impl Cluster {
             network: Config::new("", founder(0), Vec::new()).network,
             keys: KeyRing::empty(),
             accepts: role == Role::Peer,
-            limits: Limits::default(),
+            limits: Limits { levels: Some(Level::LATEST.window()), ..Limits::default() },
         };
         let mut endpoint = Endpoint::new(config, self.now, Rng::from_u64(number.into()));
         endpoint.connect(self.now, founder(0));

@@ -16,7 +16,7 @@ use crate::clock::{Limit, pause};
 use crate::failure::{Exit, Failure, RequestDetails};
 use crate::output;
 use crate::output::{quoted, shell_word};
-use crate::release::{Requirement, check_release};
+use crate::release::Requirement;
 
 /// The wait for a status before another daemon is tried: twice the 400 ms that a daemon waits for its peers.
 const STATUS_RETRY: Duration = Duration::from_millis(800);
@@ -113,8 +113,7 @@ impl Context {
                 }
                 status => status.map_err(|error| self.failure(&error, false))?,
             };
-            check_release(&status, &connection.details_of(status.node).unwrap_or_default())?;
-            match self.requirement.check_level(&status) {
+            match self.requirement.check(&status) {
                 Err(_) if !limit.left().is_zero() => pause(POLL_PERIOD),
                 verdict => return verdict,
             }

@@ -1,4 +1,4 @@
-//! Checks that `haystackctl` can work with a daemon's release, and a command with the cluster's feature level.
+//! Checks that a command can work with the cluster's feature level.
 //!
 //! Commands rely on every feature up to [`Level::OLDEST`]. Only those that an operator needs to get a cluster there, or to
 //! save its data first, also run below it.
@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 use haystack_client::Status;
 use haystack_status::Levels;
 use haystack_wire::level::Level;
-use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::Standing;
 
 use crate::failure::{Exit, Failure};
@@ -43,16 +42,11 @@ impl Requirement {
         self.level.get().copied()
     }
 
-    /// Checks the daemon that has sent `status` and `details`.
+    /// Checks the feature level that a daemon reports.
     ///
     /// # Errors
-    /// If its release is too old, or the cluster's level is too low for the command.
-    pub fn check(&self, status: &Status, details: &Details) -> Result<(), Failure> {
-        check_release(status, details)?;
-        self.check_level(status)
-    }
-
-    pub(crate) fn check_level(&self, status: &Status) -> Result<(), Failure> {
+    /// If it is too low for the command.
+    pub fn check(&self, status: &Status) -> Result<(), Failure> {
         // A daemon without a map does not know the level.
         if status.standing != Standing::Member || status.groups.is_empty() {
             return Ok(());
@@ -67,21 +61,6 @@ impl Requirement {
         self.level.get_or_init(|| level);
         Ok(())
     }
-}
-
-pub(crate) fn check_release(status: &Status, details: &Details) -> Result<(), Failure> {
-    // The oldest releases send no details. A daemon that gets too many requests omits its condition.
-    let own = details.nodes.get(&status.node);
-    if own.is_some_and(|own| own.condition.is_none_or(|it| it.supported.includes(Level::OLDEST))) {
-        return Ok(());
-    }
-    Err(refused(&format!(
-        "{} runs release {}, and this haystackctl needs one that supports feature level {}. Use the haystackctl of that \
-         release, or upgrade the daemons as operations/upgrade.md in the manual describes",
-        status.name,
-        status.version,
-        Level::OLDEST
-    )))
 }
 
 fn refused(reason: &str) -> Failure {

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use haystack_client::core::data::Answer;
 use haystack_client::{Connection, Error, Refusal, Version};
 use haystack_commands::functions::{LEASE, REGISTRY_PREFIX, Registry, SHARED, registry_key};
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::Verdict;
 
 use crate::clock::pause;
@@ -13,11 +12,6 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::lines::Record;
 use crate::output::quoted_key;
-
-/// Whether the cluster is known to be at a level without functions.
-pub(crate) fn are_unavailable(context: &Context) -> bool {
-    context.requirement.level().is_some_and(|level| !level.has(Feature::Functions))
-}
 
 /// Whether the client's key is that of a confined user, which cannot use any registry.
 pub(crate) fn is_confined(connection: &mut Connection) -> bool {
@@ -115,9 +109,6 @@ fn with_libraries(
     context: &Context,
     act: impl FnOnce(&mut Connection, &Bytes) -> Result<(), Failure>,
 ) -> bool {
-    if are_unavailable(context) {
-        return false;
-    }
     let key = registry_key(user);
     let is_stored = context.open().and_then(|mut connection| {
         match connection.get(&key).map_err(|error| context.failure(&error, false))? {

@@ -92,7 +92,7 @@ pub fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     let size = size.filter(|_| !source.is_decoded);
     let interrupt = signals::stop_after_report()?;
     let mut progress = Progress::new(size);
-    let mut writer = Writer::new(Mode::Overwrite).at_level_of(context)?;
+    let mut writer = Writer::new(Mode::Overwrite);
     writer.unacked = Some(Unacked::default());
     let mut report = Loader::new(&mut connection, input::start(source.reader, source.parser), &mut progress)
         .with_database(asked.db)

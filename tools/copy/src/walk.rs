@@ -6,9 +6,9 @@
 use bytes::Bytes;
 use haystack_client::core::data::cursor::{After, Range};
 use haystack_client::core::data::{Answer, Request};
-use haystack_client::{Connection, Error, LogIndex, Pair, PartitionMap, Refusal, Version};
+use haystack_client::{Connection, Error, PartitionMap, Version};
 use haystack_wire::internal::is_draft;
-use haystack_wire::message::data::{Item, Listed, Response, TypedEntry};
+use haystack_wire::message::data::TypedEntry;
 
 use super::collections::ask;
 use super::collections::reader::{self, ReadError, Visit};
@@ -46,23 +46,7 @@ pub(super) trait Pages {
 
 impl Pages for Connection {
     fn list(&mut self, range: &Range<After>) -> Result<Answer, Error> {
-        // Dumps work at every feature level. The previous release refuses typed listings below level 4, and
-        // all listings below level 3. Every page tries the newest query first, since the level may be raised meanwhile.
-        for query in
-            [range.typed_query(Bytes::new(), PAGE_BYTES, true), range.query(Bytes::new(), PAGE_BYTES, true)]
-        {
-            match ask(self, Request::Query(query)) {
-                Err(Error::Refused(Refusal::Malformed)) => {}
-                outcome => return outcome,
-            }
-        }
-        let page = self.scan(range.partition(), range.position.clone(), PAGE_BYTES)?;
-        let listed = |Pair { key, value, version }| Listed {
-            key,
-            item: Item { value, version, ttl_ms: None, date: None },
-        };
-        let entries = page.pairs.into_iter().map(listed).collect();
-        Ok(Answer::Response(Response::Page { at: LogIndex::ZERO, entries, more: page.more }))
+        ask(self, Request::Query(range.typed_query(Bytes::new(), PAGE_BYTES, true)))
     }
 
     fn expand(

@@ -17,13 +17,10 @@ use bytes::Bytes;
 use haystack_client::{Error, Ticket};
 use haystack_elements::Roster;
 use haystack_wire::layout::part::Part;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::Test;
 use haystack_wire::message::rows::Type;
 
 use crate::collections::random;
-use crate::context::Context;
-use crate::failure::Failure;
 use crate::lines::Record;
 use draft::Draft;
 use flight::{Flight, Stage};
@@ -36,10 +33,6 @@ const WINDOW: Window = Window { records: 2048, bytes: 2 << 20 };
 const WAIT: Duration = Duration::from_secs(10);
 /// The most collections that may lack their last record at one time.
 const OPEN_MAX: usize = 4096;
-
-/// The reason for [`Outcome::LacksFieldExpiry`], with the remedy.
-pub(crate) const LACKS_FIELD_EXPIRY: &str =
-    "the cluster's feature level has no deadlines of hash fields: run `haystackctl upgrade finalize`";
 
 /// Gives what remains of a record's time to live, or of a field's, at the moment of sending.
 type Ttl<'a> = &'a dyn Fn(u64) -> u64;
@@ -71,8 +64,6 @@ pub(crate) enum Outcome {
     Invalid(String),
     /// The record exceeds a limit of the cluster.
     Oversized(Error),
-    /// The record has fields with deadlines, which the cluster's feature level does not allow.
-    LacksFieldExpiry,
     /// The key was not written, for a reason that is not specific to it. No write begins after this.
     Failed(Error),
     /// The key may have been written. No write begins after this.
@@ -90,8 +81,6 @@ pub(crate) struct Writer {
     pub(crate) conditions: HashMap<Bytes, Test>,
     /// Whether to check that no member appears in two records of a sorted set. That needs the right to read.
     checks_members: bool,
-    /// Whether all replicas are known to understand the deadlines of fields. A leader does not check that.
-    has_field_expiry: bool,
     /// The collections that lack their last record. `None` if their remaining records are skipped.
     open: HashMap<Bytes, Option<Box<Draft>>>,
     /// The keys of abandoned drafts, which are still to be deleted.
@@ -107,15 +96,6 @@ impl Writer {
     /// A writer for records from any source.
     pub(crate) fn new(mode: Mode) -> Self {
         Self { checks_members: true, ..Self::for_backup(mode) }
-    }
-
-    /// Lets the writer use the features of the cluster's level.
-    pub(crate) fn at_level_of(self, context: &Context) -> Result<Self, Failure> {
-        // An earlier check may have met a daemon that did not know the level yet.
-        context.check_daemon()?;
-        let has_field_expiry =
-            context.requirement.level().is_some_and(|level| level.has(Feature::FieldExpiry));
-        Ok(Self { has_field_expiry, ..self })
     }
 
     /// Writes records, in order for each key, and returns their outcomes. The pipe must have nothing else in flight.
@@ -189,9 +169,6 @@ impl Writer {
             None => {
                 return Err(invalid("the key's first record, with offset 0, is missing or invalid").into());
             }
-        }
-        if record.has_deadlines() && !self.has_field_expiry {
-            return Err(Outcome::LacksFieldExpiry.into());
         }
         if part.is_whole() && flight.parts.len() == 1 {
             return Ok(Roster::default().accept(part).map_err(Outcome::Invalid)?);

@@ -33,7 +33,6 @@ impl Answered<'_> {
     /// Handles the answer. `retry` is the configured timeout of an attempt.
     #[inline]
     pub(super) fn on_answer(mut self, now: Instant, outcome: &mut Outcome, retry: Duration) -> Step {
-        self.discount_fence(outcome);
         let op = &mut *self.entry.op;
         Step::Answer(match (&op.work, outcome) {
             (Work::Request(write @ (Request::Write(_) | Request::Flush(_) | Request::Add(_))), outcome) => {
@@ -213,18 +212,6 @@ impl Answered<'_> {
             // A large commit sends no fences, so its caller must resolve the ticket.
             (true, true) => Step::Fail(Error::Unknown(ticket)),
             _ => Step::Fail(Error::SessionExpired { ticket, maybe_applied }),
-        }
-    }
-
-    /// A group cannot rule out a write in the session of a younger group: that may have been split off from it, and have applied
-    /// the write. A deposed leader of 0.6.0 does so nevertheless, although all it knows is that it lacks the session.
-    #[inline]
-    fn discount_fence(&self, outcome: &mut Outcome) {
-        let op = &*self.entry.op;
-        if matches!(outcome, Outcome::NeverApplies)
-            && op.ticket().is_some_and(|it| it.session.group > op.group)
-        {
-            *outcome = Outcome::SessionExpired;
         }
     }
 

@@ -40,7 +40,6 @@ use crate::large::PartSize;
 use crate::ledger::Ledger;
 use crate::ops::{Bound, Op, Ops};
 use crate::oversized::{Oversized, check_edits};
-use crate::renewal::Renewal;
 use crate::retry::Retries;
 use crate::routing::Router;
 use crate::selection::Selection;
@@ -83,7 +82,6 @@ pub struct Client {
     selection: Selection,
     router: Router,
     groups: Groups,
-    renewal: Renewal,
     retries: Retries,
     pub(crate) transactions: Transactions,
     finishes: Finishes,
@@ -134,7 +132,6 @@ impl Client {
             selection: Selection::default(),
             router: Router::default(),
             groups: Groups::new(config.timeouts.session_idle),
-            renewal: Renewal::default(),
             retries: Retries::new(config.timeouts, rng),
             transactions: Transactions::default(),
             finishes: Finishes::default(),
@@ -267,17 +264,6 @@ impl Client {
         self.handle_events(now);
         self.advance_oversized(now);
         self.start_deferred(now);
-    }
-
-    /// Tells the client the cluster's feature level. A driver that knows the level calls this regularly.
-    #[doc(hidden)]
-    pub fn handle_level(&mut self, now: Instant, level: Level) {
-        if self.renewal.advance(now, level) {
-            self.groups.retire_sessions();
-            if self.groups.has_spares() {
-                self.ops.schedule_sweep(now);
-            }
-        }
     }
 
     /// Handles all timers that are due.

@@ -40,8 +40,6 @@ pub(super) struct Group {
     current: Option<Window>,
     /// The other open sessions. They get new writes only after the current session's window has filled up.
     spares: Vec<Window>,
-    /// Sessions that get no new writes, and close like spares once their writes have ended.
-    retired: Vec<Window>,
     /// The operation that is opening another session.
     opening: Option<Key>,
     /// Writes that wait for a session or a place in its window, in the order of submission.
@@ -184,24 +182,16 @@ impl Groups {
         groups.flat_map(|group| group.remove_sessions(Window::is_answered)).collect()
     }
 
-    /// Makes later writes use new sessions. Pending writes keep their numbers, so none can apply twice.
-    pub(super) fn retire_sessions(&mut self) {
-        for group in self.all.values_mut() {
-            group.retired.extend(group.spares.drain(..).chain(group.current.take()));
-        }
-    }
-
-    /// Removes the spare and retired sessions that are idle.
+    /// Removes the spare sessions that are idle.
     pub(super) fn take_idle_spares(&mut self, now: Instant) -> Vec<Window> {
         let is_idle = |window: &mut Window| {
             now - window.used > if window.is_answered() { SPARE_IDLE } else { self.session_idle }
         };
-        let lists = self.all.values_mut().flat_map(|group| [&mut group.spares, &mut group.retired]);
-        lists.flat_map(|windows| windows.extract_if(.., is_idle)).collect()
+        self.all.values_mut().flat_map(|group| group.spares.extract_if(.., is_idle)).collect()
     }
 
     pub(super) fn has_spares(&self) -> bool {
-        self.all.values().any(|group| !group.spares.is_empty() || !group.retired.is_empty())
+        self.all.values().any(|group| !group.spares.is_empty())
     }
 
     /// Creates the `Close` for a session that is no longer used, unless one of its cached replies can still be needed.
@@ -351,8 +341,7 @@ impl Group {
     /// Removes the sessions that match, and returns them.
     fn remove_sessions(&mut self, matches: impl Fn(&Window) -> bool) -> Vec<Window> {
         let current = self.current.take_if(|window| matches(window));
-        let retired = self.retired.extract_if(.., |window| matches(window));
-        self.spares.extract_if(.., |window| matches(window)).chain(retired).chain(current).collect()
+        self.spares.extract_if(.., |window| matches(window)).chain(current).collect()
     }
 
     /// Whether the current session has been idle long enough to expire, and so must not be used again.
@@ -364,7 +353,7 @@ impl Group {
     fn window(&mut self, session: SessionId) -> Option<&mut Window> {
         match &mut self.current {
             Some(window) if window.id == session => Some(window),
-            _ => self.spares.iter_mut().chain(&mut self.retired).find(|window| window.id == session),
+            _ => self.spares.iter_mut().find(|window| window.id == session),
         }
     }
 

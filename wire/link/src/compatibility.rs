@@ -30,10 +30,11 @@ impl Limits {
     /// Why the sender of a HELLO or WELCOME is refused, if it is.
     pub(super) fn age_of(&self, remote: &Parameters<'_>) -> Option<Age> {
         let lacks_features = self.features & !remote.features.unwrap_or_default() != 0;
-        self.age_by_levels(remote.levels).or_else(|| lacks_features.then_some(Age::TooOld))
+        let lacks_levels = self.levels.is_some() && remote.levels.is_none();
+        self.age_by_levels(remote.levels).or_else(|| (lacks_features || lacks_levels).then_some(Age::TooOld))
     }
 
-    /// Like [`Self::age_of`], by the levels alone.
+    /// Like [`Self::age_of`], by the announced levels alone.
     pub(super) fn age_by_levels(&self, remote: Option<Levels>) -> Option<Age> {
         let (own, remote) = self.levels.zip(remote)?;
         if remote.latest < own.oldest {

@@ -12,7 +12,7 @@ use crate::frame::{Class, MESSAGE_MAX_BYTES};
 use crate::keys::{KeyRing, Role};
 use crate::seal::PACKETS_PER_KEY_MAX;
 
-/// The feature bits that both ends must advertise. Releases before 0.5.0 lack some. Levels announce all later features.
+/// The feature bits that both ends must advertise. Levels announce all later features.
 pub const FEATURES: u64 = (1 << 11) - 1;
 
 /// Maximum message size for [`super::Endpoint::send_datagram`], in bytes. Such a message and an ACK fit in one datagram
@@ -116,7 +116,8 @@ pub struct Limits {
     pub versions: Versions,
     /// Advertised feature bits. Tests override [`FEATURES`] to imitate a release that is refused.
     pub features: u64,
-    /// The feature levels that this process works with. Without them, only the remote's feature bits are checked.
+    /// The feature levels that this process works with. The remote must announce one of them. Without them, only
+    /// its feature bits are checked.
     pub levels: Option<Levels>,
 }
 

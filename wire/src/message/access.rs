@@ -1,6 +1,4 @@
 //! Who makes a request, and who owns a session (daemon/core/src/group/owners.rs).
-//!
-//! All of this needs [`Feature::Grants`](crate::level::Feature::Grants).
 
 use bytes::BufMut;
 

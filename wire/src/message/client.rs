@@ -249,23 +249,6 @@ impl From<Response> for Outcome {
 }
 
 impl Outcome {
-    /// What stands for this outcome on a link without [`Feature::Reasons`](crate::level::Feature::Reasons), if that differs.
-    #[inline]
-    pub fn without_reasons(&self) -> Option<Self> {
-        match self {
-            Self::Refused(
-                Refusal::Collection | Refusal::RestoreEnded | Refusal::Declined(_) | Refusal::Denied(_),
-            ) => Some(Self::Refused(Refusal::Forbidden)),
-            Self::Response(response) => match **response {
-                Response::Tracker(token) => Some(Response::Count(token).into()),
-                Response::Progress(is_active) => Some(Response::Count(is_active.into()).into()),
-                Response::Ended => Some(Response::HistoryLost.into()),
-                _ => None,
-            },
-            _ => None,
-        }
-    }
-
     /// Bytes of keys and values in a read result: a lower bound on the reply's size.
     pub fn payload(&self) -> usize {
         match self {

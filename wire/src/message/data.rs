@@ -462,7 +462,7 @@ pub enum Query {
         wait_ms: u32,
     },
     /// Queues for a [named lock](crate::named_lock). Answered by [`Response::Woken`], with position 0 once the client
-    /// should try to take the lock. A leader of a release before feature level 9 refuses it as `Malformed`.
+    /// should try to take the lock.
     AwaitRelease {
         /// The lock's key.
         key: Bytes,

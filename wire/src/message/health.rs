@@ -2,7 +2,6 @@
 
 use super::format::{Amount, Counter, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use crate::ids::NodeId;
-use crate::level::{Feature, Level};
 
 /// The most terms in a [`Checkup`], which must fit into one datagram.
 pub const TERMS_LIMIT: usize = 48;
@@ -128,17 +127,10 @@ concerns! {
     36 => MemoryMode "memory_mode",
 }
 
-impl Concern {
-    /// Whether a daemon that supports `level` knows this concern. It drops a whole [`Checkup`] with one that it does not.
-    pub const fn is_known_at(self, level: Level) -> bool {
-        !matches!(self, Self::MemoryMode) || level.has(Feature::MemoryModeConcern)
-    }
-}
-
 /// How a certificate's issuer differs from the peers'.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IssuerFault {
-    /// Most peers have another one. Releases up to 0.6.0 report only this.
+    /// Most peers have another one.
     Foreign = 0,
     /// It is the old CA of a rotation that is under way, or the host still lists a CA that a peer has retired.
     Superseded = 1,

@@ -221,7 +221,7 @@ record!(Profile {
 });
 
 /// The level is followed by a byte whose bits 0 to 2 announce the restore, the split settings and the lease, and whose
-/// bit 3 is `awaits_restore`. Default settings are omitted, which gives the encoding of version 0.1.0.
+/// bit 3 is `awaits_restore`. Default settings are omitted, which gives the encoding that version 0.1.0 stored.
 impl Encode for ClusterMode {
     fn encode<B: BufMut>(&self, out: &mut B) {
         let has_splitting = self.splitting != SplitSettings::default();

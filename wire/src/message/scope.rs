@@ -1,7 +1,7 @@
 //! Latches on all keys with a prefix, which isolate the listings of a script or a transaction
 //! (daemon/resp/src/execution/optimistic/scopes.rs).
 //!
-//! None of this enters the log. It needs [`Feature::Scopes`](crate::level::Feature::Scopes).
+//! None of this enters the log.
 
 use bytes::{BufMut as _, Bytes};
 

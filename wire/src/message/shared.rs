@@ -280,7 +280,7 @@ impl User {
         Grant::new(self.rights, self.databases, self.prefixes.clone())
     }
 
-    /// Whether the record needs [`Feature::Grants`](crate::level::Feature::Grants).
+    /// Whether the user has a key, or is confined to some databases.
     pub fn needs_grants(&self) -> bool {
         self.databases != Databases::ALL || self.key.is_some()
     }

@@ -174,7 +174,7 @@ impl Collection<'_> {
             draft.stored.element_bytes() > SHORT_ROW_BYTES + FACT_OVERHEAD as u64
                 && draft.pending[Index::Names as usize].changed_rows() == 0
         };
-        let may_list = self.buffer.limits.allows_field_lists && !self.is_fully_read();
+        let may_list = !self.is_fully_read();
         match self.draft().filter(is_cheaper).filter(|_| may_list).map(|draft| draft.stored.fields.clone()) {
             Some(None) => Err(self.interrupt([(Select::Fields, 0)])),
             Some(Some(rows)) if !rows.is_empty() => {

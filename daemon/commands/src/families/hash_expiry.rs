@@ -14,7 +14,7 @@ use crate::event_classes::{Event, HASH};
 use crate::family::Access::{Read, ReadWrite, Write};
 use crate::family::Prefetch::Fields;
 use crate::family::{Arguments, Definition, Request, command};
-use crate::protocol::{Limit, Reply, SYNTAX, lowercase};
+use crate::protocol::{Reply, SYNTAX, lowercase};
 
 pub(super) static COMMANDS: &[Definition] = &[
     command("hexpire", -6, Write, Fields(1), |request, buffer| hexpire(request, buffer, Seconds)),
@@ -97,20 +97,6 @@ impl Change {
     }
 }
 
-/// Refuses the command while a replica might not know deadlines of fields.
-fn check_level(request: &Request, buffer: &WriteBuffer) -> Result<(), Reply> {
-    if buffer.limits.allows_field_expiry {
-        return Ok(());
-    }
-    let text = format!(
-        "ERR unknown command '{}': stormy-haystack does not support hash field expiry until the cluster's upgrade is \
-         finalized; see `haystackctl status`",
-        request.definition.name
-    );
-    // A script may test for the command with `pcall`. Its interpreter recognizes this text if it does not.
-    Err(if buffer.is_journaled() { Reply::error(text) } else { Limit::Unsupported.error(text) })
-}
-
 /// The options from the word `first` up to the keyword `FIELDS`, and the position of the number of fields.
 fn options_from(request: &Request, first: usize) -> Result<(&[Bytes], usize), Reply> {
     let keyword = request.fields_keyword(first).ok_or(WRONG_FIELD_COUNT)?;
@@ -130,7 +116,6 @@ fn expires_at(expiry: Expiry, now_ms: u64) -> Option<u64> {
 }
 
 fn hexpire(request: &Request, buffer: &mut WriteBuffer, time: Time) -> Result<Reply, Reply> {
-    check_level(request, buffer)?;
     let (options, count_at) = options_from(request, 3)?;
     let [nx, xx, gt, lt] = conditions(options)?;
     let fields = counted_fields(request, count_at, 1)?;
@@ -154,7 +139,6 @@ fn hexpire(request: &Request, buffer: &mut WriteBuffer, time: Time) -> Result<Re
 }
 
 fn hgetex(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
-    check_level(request, buffer)?;
     let (options, count_at) = options_from(request, 2)?;
     let mut options = options.iter();
     let mut ttl = TtlOption::Missing;
@@ -178,7 +162,6 @@ fn hgetex(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
 
 /// Like Valkey 9.1, this does not check the keyword `FIELDS`.
 fn hpersist(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
-    check_level(request, buffer)?;
     let fields = counted_fields(request, 3, 1)?;
     let mut hash = open(request, buffer)?;
     let replies = fields.iter().map(|name| match expiry(&mut hash, name) {
@@ -193,7 +176,6 @@ fn hpersist(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply>
 }
 
 fn hsetex(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
-    check_level(request, buffer)?;
     let (options, count_at) = options_from(request, 2)?;
     let mut options = options.iter();
     let mut ttl = TtlOption::Missing;
@@ -238,7 +220,6 @@ fn hsetex(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
 
 /// Like Valkey 9.1, this does not check the keyword `FIELDS`.
 fn httl(request: &Request, buffer: &mut WriteBuffer, time: Time) -> Result<Reply, Reply> {
-    check_level(request, buffer)?;
     request.integer(3)?;
     let fields = counted_fields(request, 3, 1).or(Err(SYNTAX))?;
     let mut hash = open(request, buffer)?;

@@ -75,19 +75,6 @@ fn commands_beyond_the_limits_are_refused_before_they_read_or_write() {
     }
 }
 
-#[test]
-fn deadlines_of_fields_are_refused_until_the_cluster_allows_them() {
-    let mut server = filled(3);
-    server.limits.allows_field_expiry = false;
-    for command in
-        numbered("hexpire h 9 fields 1 0; hgetex h ex 9 fields 1 0; hsetex h ex 9 fields 1 0 v", 0..1)
-    {
-        let (replies, cost) = server.run(std::slice::from_ref(&command));
-        assert_matches!(&replies[0], Reply::Refused(error) if error.limit == Limit::Unsupported, "{command}");
-        assert_eq!(cost.written, 0, "{command}");
-    }
-}
-
 const BULK: Limits = Limits::large(SCRIPT_TIMEOUT, 1 << 30);
 
 #[test]

@@ -18,7 +18,7 @@ use crate::{deadlines, groups};
 /// Integers up to this are exact in every JSON parser.
 const EXACT_MAX: u64 = 1 << 53;
 
-/// The fields that a string of database 0 does not need. Release 0.1.0 rejects a record that has any of them.
+/// The fields that a string of database 0 does not need.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Typed {
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -470,8 +470,6 @@ mutations! {
         PipeliningMixesVersions,
         /// An optimistic transaction that writes nothing answers before its predecessors are decided.
         PipeliningAnswersEarly,
-        /// An optimistic transaction lists keys before its predecessors are decided.
-        PipeliningListsEarly,
         /// An optimistic transaction keeps waiting for a predecessor that has failed.
         PipeliningOutlivesFailure,
         /// An optimistic transaction runs again as soon as its predecessor's outcome is unknown, although its own

@@ -18,7 +18,6 @@ use bytes::Bytes;
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::grant::Denial;
 use haystack_wire::ids::{SessionId, Slot};
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::access::{Ownership, Principal};
 use haystack_wire::message::client::{BorrowedWrite, Command, Refusal};
 use haystack_wire::message::data::{Call, Kind, Query, TransactionId};
@@ -40,13 +39,8 @@ pub(crate) const fn is_opening(command: &[u8]) -> bool {
 
 /// The entry to append for an [opening](is_opening) command. Only the leader names the owner, whatever the client has sent.
 #[cold]
-pub(crate) fn with_owner(command: &Bytes, owner: Principal, level: Level) -> Result<Bytes, Refusal> {
+pub(crate) fn with_owner(command: &Bytes, owner: Principal) -> Result<Bytes, Refusal> {
     let is_user = matches!(owner, Principal::User(_));
-    let records_owners = level.has(Feature::Grants);
-    if is_user && !records_owners {
-        // Users have keys only at that level, so this node is about to learn of it.
-        return Err(Refusal::NotReady);
-    }
     if let Some(LargeCall::Open { primary, slots } | LargeCall::OpenAs { primary, slots, .. }) =
         LargeCall::of(command)
     {
@@ -58,7 +52,7 @@ pub(crate) fn with_owner(command: &Bytes, owner: Principal, level: Level) -> Res
         return Ok(call.to_command());
     }
     decode_whole::<Command>(command, "command").map_err(|_| Refusal::Malformed)?;
-    Ok(encode_whole(&if records_owners { Command::OpenSessionAs(owner) } else { Command::OpenSession }))
+    Ok(encode_whole(&Command::OpenSessionAs(owner)))
 }
 
 /// The IDs that a command acts on.
@@ -199,8 +193,7 @@ fn allow(principal: Principal, ownership: Option<Ownership>) -> Result<(), Refus
     // Applying an entry checks no owner, so a command must not be appended behind the unapplied entry that opens its session.
     let is_allowed = match ownership.ok_or(Refusal::Overloaded)? {
         Ownership::Owner(owner) => owner == principal,
-        // The clients that were connected through an upgrade keep their sessions. Gateways soon replace theirs
-        // (wire/client/src/renewal.rs).
+        // A session of stored state may have no owner, and then no user can have opened it.
         Ownership::Unrecorded => matches!(principal, Principal::Shared(_)),
         // Nobody can be harmed, and the client learns in the usual way that its session has expired.
         Ownership::Absent => true,

@@ -176,11 +176,12 @@ impl Control {
             PeerMessage::Ordered { mark, reply } => self.admin.handle_reply(cx, mark, reply),
             PeerMessage::ReportPull { mark } => {
                 let report = self.status.own_report(cx, &self.cluster, &self.coordinator);
-                for message in report.into_messages(mark, self.cluster.profiles().supported_by(from)) {
-                    cx.transport.reply_to_peer(cx.now, link, &message);
-                }
+                let message = PeerMessage::NodeReport { mark, report: Box::new(report) };
+                cx.transport.reply_to_peer(cx.now, link, &message);
             }
-            part if NodeReport::is_part(&part) => self.status.handle_report(cx, &self.cluster, from, part),
+            PeerMessage::NodeReport { mark, report } => {
+                self.status.handle_report(cx, &self.cluster, from, mark, *report);
+            }
             PeerMessage::Stopping { exiting } => self.shutdown.handle_peer_stopping(from, exiting),
             other => self.cluster.handle_peer_message(cx, link, from, other),
         }

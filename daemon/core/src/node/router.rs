@@ -9,9 +9,8 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::keys::Rights;
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::link::LinkId;
-use haystack_wire::message::access::{Caller, Principal};
+use haystack_wire::message::access::Caller;
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RouteHint};
 use haystack_wire::message::data::Response;
@@ -109,11 +108,6 @@ impl Latencies {
         };
         kind.note(now.saturating_since(to.received));
     }
-}
-
-/// Whether both ends of a link support a feature.
-fn supports(transport: &Transport, link: LinkId, feature: Feature) -> bool {
-    transport.endpoint().common_level(link).is_some_and(|level| Level::new(level).has(feature))
 }
 
 #[derive(Debug)]
@@ -306,12 +300,7 @@ impl Router {
         request: &Request,
     ) -> Result<(), Refusal> {
         let link = cx.transport.link_to(to).ok_or(Refusal::NotLeader)?;
-        // This depends on the link and not on the cluster's level, which the leader may learn first. The previous release
-        // records no owners, so it needs no caller, except that it must never serve a user.
-        let names_caller = !caller.principal.is_trusted() && supports(cx.transport, link, Feature::Grants);
-        if !names_caller && matches!(caller.principal, Principal::User(_)) {
-            return Err(Refusal::NotReady);
-        }
+        let names_caller = !caller.principal.is_trusted();
         let token = match from {
             Requester::Client(link) => ForwardToken(link.0),
             Requester::Peer(link, token) => self.relays.open(link, token),
@@ -377,11 +366,7 @@ impl Router {
         reply: &Reply,
     ) -> bool {
         let Requester::Client(link) = Requester::of(to) else { return false };
-        if link == LOCAL
-            || to.downloads
-            || to.caller.database.is_some()
-            || reply.outcome.without_reasons().is_some()
-        {
+        if link == LOCAL || to.downloads || to.caller.database.is_some() {
             return false;
         }
         self.latencies.record(now, to, &reply.outcome);
@@ -389,14 +374,7 @@ impl Router {
         true
     }
 
-    fn send_reply(&mut self, transport: &mut Transport, to: Requester, mut reply: Reply) {
-        let (Requester::Client(link) | Requester::Peer(link, _)) = to;
-        // The previous release would drop a reply that it cannot decode, also if it only passes that on.
-        if let Some(older) = reply.outcome.without_reasons()
-            && !supports(transport, link, Feature::Reasons)
-        {
-            reply.outcome = older;
-        }
+    fn send_reply(&mut self, transport: &mut Transport, to: Requester, reply: Reply) {
         match to {
             // Refusals are dropped, because the calling group retries on a timer.
             Requester::Client(LOCAL) => {

@@ -39,7 +39,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::codec::decode_whole;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::keys::Rights;
@@ -47,7 +46,7 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
-use haystack_wire::message::data::{Kind, Query};
+use haystack_wire::message::data::Kind;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck, ReadVote};
 use haystack_wire::message::forward::ForwardRequest;
@@ -63,9 +62,7 @@ use slog::Logger;
 use crate::config::Config;
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine};
 use crate::faults::Injector;
-use crate::group::{
-    Group, Handled, Headroom, Heard, Out, ReplyTo, Sink, exceeds_level, is_opening, with_owner,
-};
+use crate::group::{Group, Handled, Headroom, Heard, Out, ReplyTo, Sink, is_opening, with_owner};
 use crate::stats::Stats;
 use crate::storage::Journal;
 use allowances::Allowances;
@@ -197,27 +194,12 @@ impl Worker {
         {
             return self.on_forward(now, to, rights, request, command);
         }
-        // A gateway of the previous release concludes from an answered census that it may use the reserved prefixes. Its keys
-        // would then keep `upgrade finalize` from raising the level.
-        if self.mode.level.may_hide_keys()
-            && let RequestBody::Command(query) = &request.body
-            && matches!(decode_whole(query, "query"), Ok(Query::Census { .. }))
-        {
-            return self.refuse(to, request, Refusal::Malformed);
-        }
-        // The client may have learned of a new level before this node, so it should try again.
-        if kind == Some(Kind::Call)
-            && let RequestBody::Command(call) = &request.body
-            && exceeds_level(call, self.mode.level)
-        {
-            return self.refuse(to, request, Refusal::NotReady);
-        }
         let opening;
         let mut request = request;
         if let RequestBody::Command(command) = &request.body
             && is_opening(command)
         {
-            opening = match with_owner(command, to.caller.principal, self.mode.level) {
+            opening = match with_owner(command, to.caller.principal) {
                 Ok(command) => Request { body: RequestBody::Command(command), ..*request },
                 Err(refusal) => return self.refuse(to, request, refusal),
             };

@@ -119,7 +119,7 @@ pub(crate) fn resolve_on(
     match Result::from_iter(settings.caches.into_iter().map(WrittenRule::checked)).map(CacheRules::new) {
         Ok(Ok(rules)) => node.caches = rules,
         Ok(Err(problem)) => check.wrong("caches", problem),
-        // Release 0.5.0 starts with such a rule, so an upgraded daemon must too. The other rules are dropped as well, because
+        // A config that an earlier release accepted may have such a rule. The other rules are dropped as well, because
         // this one may have been meant to narrow them.
         Err(problem) => warnings.push(format!(
             "`caches` is ignored: {problem}. `haystackctl cache list` shows the rules in force"

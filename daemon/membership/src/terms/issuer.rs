@@ -17,7 +17,7 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// The values of its terms. Releases up to 0.6.0 send and read only the first.
+    /// The values of its terms.
     pub fn values(&self) -> impl Iterator<Item = u64> {
         [self.digest].into_iter().chain(self.created).chain(self.listed.iter().copied())
     }

@@ -32,7 +32,6 @@ use haystack_commands::table::{Alone, Command, Kind, Local};
 use self::runs::as_blocking;
 use super::admin::{as_slow_log, needs_census, set_policy, sets_only, survey_for};
 use super::connection::{Awaited, Connection};
-use super::functions::{check_level, is_call};
 use super::pipeline::Request;
 use super::scripts::{Loads, is_flush};
 use super::session::{defer, deferrable, parse_step};
@@ -247,9 +246,6 @@ impl Connection {
         words: &[Bytes],
         loads: &mut Loads,
     ) -> Result<Step, Reply> {
-        if is_call(command) && self.session.functions.is_none() {
-            check_level(&shared.backend)?;
-        }
         shared.scripts.eval(&self.session, context, command, words, loads)
     }
 

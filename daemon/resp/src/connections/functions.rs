@@ -15,10 +15,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_commands::functions::{Filter, Function, LEASE, Library, Registry, SHARED, owner};
 use haystack_commands::limits::CACHE_BYTES_MAX;
-use haystack_commands::protocol::{Limit, Reply};
+use haystack_commands::protocol::Reply;
 use haystack_commands::table::{Code, Command, Kind};
 use haystack_wire::Instant;
-use haystack_wire::level::Feature;
 
 pub(super) use self::change::{Change, Load};
 use self::reads::{Cached, Transfer, versions};
@@ -62,16 +61,6 @@ pub(super) const fn is_call(command: &Command) -> bool {
     matches!(command.kind, Kind::Eval { code: Code::Function, .. })
 }
 
-/// Until then, an older daemon could be asked for a function that it cannot run.
-pub(super) fn check_level(backend: &Backend) -> Result<(), Reply> {
-    if backend.level.read().has(Feature::Functions) {
-        return Ok(());
-    }
-    Err(Limit::Unsupported.error(
-        "ERR functions can be used once the cluster's upgrade is finalized; see `haystackctl upgrade`",
-    ))
-}
-
 impl View {
     #[inline]
     pub(super) fn find(&self, name: &[u8]) -> Option<(&Library, &Function)> {
@@ -79,7 +68,7 @@ impl View {
     }
 }
 
-/// `FUNCTION LIST`. There is no view while the cluster's level allows no functions.
+/// `FUNCTION LIST`.
 pub(super) fn list(user: &User, view: Option<&View>, filter: &Filter) -> Result<Reply, Reply> {
     // A source may contain data.
     user.check_right(user.rights.read || !filter.with_code, "function|list")?;
@@ -173,36 +162,5 @@ impl Functions {
             self.copies.remove(&owner.clone());
         }
         bytes
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use haystack_wire::level::Level;
-    use haystack_wire::rng::Rng;
-
-    use super::*;
-    use crate::{Config, Gateway, Pool, Port};
-
-    #[test]
-    fn below_their_level_functions_are_refused_and_none_exist() {
-        let address = ([127, 0, 0, 1], 7400).into();
-        let client = haystack_client_core::Config::new(vec![address]);
-        let pool = Pool::new(1);
-        pool.set_level(Level::OLDEST);
-        let mut gateway =
-            Gateway::in_pool(pool, 0, Config::default(), client, Instant::ZERO, Rng::from_u64(1)).unwrap();
-        let refusal = "-ERR functions can be used once the cluster's upgrade is finalized";
-        for (request, reply) in [
-            ("FUNCTION LOAD \"#!lua name=l\\n\"", refusal),
-            ("FUNCTION DELETE l", refusal),
-            ("FCALL f 0", refusal),
-            ("FUNCTION LIST", "*0"),
-        ] {
-            let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
-            gateway.handle_input(id, format!("{request}\n").as_bytes());
-            gateway.run(Instant::ZERO, 0);
-            assert!(gateway.output(id).starts_with(reply.as_bytes()), "{request}");
-        }
     }
 }

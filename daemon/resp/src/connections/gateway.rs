@@ -137,7 +137,6 @@ impl Gateway {
         };
         shared.pool.native_ids.write().push(shared.backend.client.id());
         shared.backend.thread = thread;
-        shared.backend.level = shared.pool.level.clone();
         let has_other_threads = index == BLOCKING_THREAD && shared.pool.gateways > 1;
         shared.executor.waiters.published = has_other_threads.then(|| shared.pool.awaited_keys.clone());
         shared.backend.redelivers = shared.config.redelivers;
@@ -537,8 +536,6 @@ impl Gateway {
         shared.backend.thread.delegates_among = if delegates { shared.pool.gateways } else { 0 };
         shared.backend.audience.renew_budget();
         if shared.backend.client.poll_timeout().is_some_and(|at| at <= now) {
-            let level = *shared.backend.level.read();
-            shared.backend.client.handle_level(now, level);
             shared.backend.client.handle_timeout(now);
         }
         shared.backend.start_large_edits();

@@ -16,7 +16,6 @@ use haystack_instrument::mutate;
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
-use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR, SlotRange};
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::client::{Decline, Refusal};
@@ -173,6 +172,8 @@ pub(crate) type Outcome = Result<Answer, Failure>;
 pub(crate) enum Failure {
     /// Nothing was applied, and a later attempt may succeed.
     Unavailable(String),
+    /// Nothing was applied, because a leader has yet to learn the feature level that this daemon knows.
+    LevelTooLow,
     /// Nothing was applied, and an equal attempt would fail too.
     Refused(LimitError),
     /// The write may have been applied. If there is an [`UncertainWrite`], it may also apply later, and its outcome can be
@@ -270,8 +271,6 @@ pub(crate) struct Backend {
     /// Whether pops leave unacknowledged deliveries. Deleting a key must then also delete its deliveries.
     pub(crate) redelivers: bool,
     pub(super) cache_rules: Locked<CacheRules>,
-    /// The cluster's feature level.
-    pub(crate) level: Locked<Level>,
     /// The limits of this gateway's lane.
     pub(crate) limits: Limits,
     /// The configured timeout. In the bulk lane it applies to each request, and not to a whole unit.
@@ -346,15 +345,6 @@ impl Failure {
         Self::Unavailable("a daemon sent an unexpected response".to_owned())
     }
 
-    pub(super) fn level_too_low() -> Self {
-        Self::timeout(LEVEL_TOO_LOW)
-    }
-
-    /// Whether a leader has refused the request because it has yet to learn the feature level that this daemon knows.
-    pub(super) fn is_level_too_low(&self) -> bool {
-        matches!(self, Self::Unavailable(reason) if reason == LEVEL_TOO_LOW)
-    }
-
     /// Converts the error of a request that definitely wrote nothing.
     fn definite(error: Error, obstacles: &Obstacles, map: Option<&PartitionMap>) -> Self {
         let refused = |limit: Limit| limit.error(format!("ERR {error}"));
@@ -364,7 +354,7 @@ impl Failure {
             Error::Refused(Refusal::Declined(reason)) => Self::Declined(reason),
             Error::Refused(Refusal::Full) => Limit::StoreFull.error(obstacles.full(map)),
             Error::Refused(Refusal::NotReady) => Self::timeout(obstacles.not_ready()),
-            Error::Refused(Refusal::Malformed) => Self::level_too_low(),
+            Error::Refused(Refusal::Malformed) => Self::LevelTooLow,
             Error::Refused(Refusal::TooLarge { .. }) | Error::Usage(Usage::ValueTooLong { .. }) => {
                 refused(Limit::ValueSize)
             }
@@ -389,6 +379,7 @@ impl Failure {
     pub(crate) fn reply_as(&self, code: &str) -> Reply {
         match self {
             Self::Unavailable(reason) => Reply::error(format!("{code} the command had no effect: {reason}")),
+            Self::LevelTooLow => Self::timeout(LEVEL_TOO_LOW).reply_as(code),
             Self::Split => Self::timeout("a partition was split").reply_as(code),
             Self::Unmergeable | Self::Declined(_) => {
                 Self::timeout("its batch could not be retried").reply_as(code)
@@ -445,7 +436,6 @@ impl Backend {
             obstacles: Obstacles::default(),
             redelivers: false,
             cache_rules,
-            level: Locked::default(),
             limits: Limits::SMALL,
             timeout: TIMEOUT,
             flights: IdMap::default(),

@@ -26,10 +26,7 @@ impl BulkWait {
     /// Whether requests to these partitions, which have failed in this way, should be made again. They must have had no
     /// effect, all leaders must answer, and one must report a renewable latch or a large commit that is making progress.
     pub(super) async fn excuses(self, io: &Io, failure: &Failure, slots: &[Slot]) -> bool {
-        if !matches!(failure, Failure::Unavailable(_))
-            || failure.is_level_too_low()
-            || self.until <= io.read().now
-        {
+        if !matches!(failure, Failure::Unavailable(_)) || self.until <= io.read().now {
             return false;
         }
         let mut is_active = false;

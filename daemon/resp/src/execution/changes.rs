@@ -12,7 +12,6 @@ use haystack_client_core::data::{Answer, Request, Tag, TaskError, Watcher};
 use haystack_client_core::{Error, Usage};
 use haystack_commands::protocol::Limit;
 use haystack_wire::ids::Slot;
-use haystack_wire::level::Feature;
 
 pub(crate) use self::catch_up::{CatchUp, Ending};
 pub(crate) use self::places::{Claim, Places};
@@ -23,13 +22,13 @@ use super::backend::{Backend, Failure, Outcome};
 const REPLY_BYTES: usize = 1 << 20;
 
 /// Makes a watcher show the keys as Redis clients see them.
-fn for_redis(watcher: Watcher) -> Watcher {
+fn for_redis(mut watcher: Watcher) -> Watcher {
+    watcher.set_keeps_copy(true);
     watcher.with_types().without_reserved_keys()
 }
 
-/// Takes a watcher's next request. The feature level can rise while it runs.
+/// Takes a watcher's next request.
 fn next_request(watcher: &mut Watcher, backend: &Backend) -> Option<(Tag, Request)> {
-    watcher.set_keeps_copy(backend.level.read().has(Feature::WholeChanges));
     watcher.poll_request(backend.client.map()?, backend.now)
 }
 

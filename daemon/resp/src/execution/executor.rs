@@ -214,10 +214,8 @@ impl Executor {
                 unit.make_bulk().exceeded = Some(error.limit)
             }
             // The leader is about to learn the level, which takes about as long as one attempt.
-            _ if may_go_on
-                && failure.is_level_too_low()
-                && unit.level_refusals < LEVEL_REFUSALS_MAX
-                && backend.now < unit.deadline =>
+            Failure::LevelTooLow
+                if may_go_on && unit.level_refusals < LEVEL_REFUSALS_MAX && backend.now < unit.deadline =>
             {
                 unit.level_refusals += 1
             }

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 
 use haystack_client_core::data::{Answer, Request};
 use haystack_wire::ids::Slot;
-use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 
 use super::backend::{Failure, UncertainWrite};
@@ -55,7 +54,7 @@ impl Flusher {
                 && let Some(slots) = waiting.pop()
             {
                 if let Some(mut flush) = keyspace.flush(slots) {
-                    flush.spares_locks = io.read().level.has(Feature::SparedLocks);
+                    flush.spares_locks = true;
                     io.send(slots.first.0.into(), Call::Request(Request::Flush(flush)));
                     expected_ends.insert(slots.first, slots.last);
                     in_flight += 1;
@@ -82,7 +81,7 @@ impl Flusher {
                     waiting.extend(end.map(|end| SlotRange { first: Slot(last.0 + 1), last: end }));
                 }
                 (first, Ok(Answer::Unsuited)) => drop(expected_ends.remove(&Slot(first as u16))),
-                (_, Err(failure)) if failure.is_level_too_low() => {}
+                (_, Err(Failure::LevelTooLow)) => {}
                 (_, Err(Failure::Uncertain(write))) => {
                     self.has_written = true;
                     self.uncertain.extend(write);

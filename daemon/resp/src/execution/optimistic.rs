@@ -48,7 +48,6 @@ use haystack_commands::script::Allowance;
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
-use haystack_wire::level::Feature;
 use haystack_wire::message::client::Decline;
 use haystack_wire::message::data::Transaction;
 use haystack_wire::message::fetch::Pinning;
@@ -335,7 +334,7 @@ impl Txn {
 
     /// Replaces a timeout with a refusal if the transaction's only command would fail again.
     pub(super) fn explain(&self, now: Instant, failure: Failure) -> Failure {
-        if self.is_merged() || !matches!(failure, Failure::Unavailable(_)) || failure.is_level_too_low() {
+        if self.is_merged() || !matches!(failure, Failure::Unavailable(_)) {
             return failure;
         }
         let timeout = self.units[0].deadline.saturating_since(self.units[0].submitted);
@@ -429,12 +428,8 @@ impl Txn {
         if self.policy().reserves_memory {
             self.prepare_bulk();
         }
-        let level = *cx.backend.level.read();
-        self.inputs.limits.allows_field_lists = level.has(Feature::FieldLists);
-        self.inputs.limits.allows_field_expiry = level.has(Feature::FieldExpiry);
         // Undeclared keys and mailboxes may lie elsewhere too. The commit then fails at once, and the commands copy instead.
-        self.inputs.limits.allows_moves |=
-            level.has(Feature::Adoption) && !self.inputs.spans_partitions(cx.backend);
+        self.inputs.limits.allows_moves |= !self.inputs.spans_partitions(cx.backend);
         match self.inputs.needs.len() {
             0 if self.follow_earlier_units(cx) => self.begin_evaluation(cx, Vec::new(), true),
             0 => Ok(self.abandon()),

@@ -17,7 +17,6 @@ use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::internal::unacked_queue;
-use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{
     Action, Condition, Listed, Op, Query, Response, Test, Transaction, TypedEntry, Verdict,
@@ -91,7 +90,7 @@ pub(crate) struct Walk {
     bytes_max: usize,
     count: i64,
     pub(crate) flusher: Flusher,
-    /// Whether the walk is for a flush, and so omits named locks once the feature level allows it.
+    /// Whether the walk is for a flush, and so omits named locks.
     is_for_flush: bool,
     mutations: Mutations,
 }
@@ -121,9 +120,7 @@ async fn ask(io: &Io, request: Request, flushes: Option<Slot>) -> Outcome {
     let mut refusals = 0;
     loop {
         match io.call(Call::Request(request.clone())).await {
-            Err(failure)
-                if failure.is_level_too_low() && refusals < LEVEL_REFUSALS_MAX && io.read().now < until =>
-            {
+            Err(Failure::LevelTooLow) if refusals < LEVEL_REFUSALS_MAX && io.read().now < until => {
                 refusals += 1
             }
             Err(failure) if wait.excuses(io, &failure, flushes.as_slice()).await => {}
@@ -275,8 +272,9 @@ impl Walk {
             self.status.write().is_flushing = false;
         }
         while let Some(mut query) = self.next_query(&*io.map().await?) {
-            let spares_locks = self.is_for_flush && io.read().level.has(Feature::SparedLocks);
-            if spares_locks && let Query::List { slots, prefix, after, limit, .. } = query {
+            if self.is_for_flush
+                && let Query::List { slots, prefix, after, limit, .. } = query
+            {
                 query = Query::ListFlushable { slots, prefix, after, limit };
             }
             let start =
@@ -292,7 +290,7 @@ impl Walk {
                 self.cut_short();
             }
             if let Some(start) = start.filter(|_| !self.keys.is_empty())
-                && !self.delete_page(io, spares_locks).await?
+                && !self.delete_page(io).await?
             {
                 (self.range, self.position.after, self.hidden_until) = start;
             }
@@ -301,10 +299,10 @@ impl Walk {
     }
 
     /// Deletes the keys of a page. Returns false if it has deleted none, and the page must be read again.
-    async fn delete_page(&mut self, io: &Io, spares_locks: bool) -> Result<bool, Failure> {
+    async fn delete_page(&mut self, io: &Io) -> Result<bool, Failure> {
         // A listed key may have been deleted since, and its name taken by a lock. Testing the versions would notice that
         // too, but a key that is written all the time would then hold the flush up for ever.
-        let tested = self.keys.iter().filter(|_| spares_locks && !mutated!(self, FlushedPageUnguarded));
+        let tested = self.keys.iter().filter(|_| self.is_for_flush && !mutated!(self, FlushedPageUnguarded));
         let conditions = tested.map(|key| Condition { key: key.clone(), test: Test::Flushable }).collect();
         let then = self.keys.drain(..).map(|key| Op { key, action: Action::Delete }).collect();
         self.bytes = 0;

@@ -16,7 +16,6 @@ use haystack_client_core::data::{AdminTarget, Request};
 use haystack_commands::locked::Locked;
 use haystack_wire::Instant;
 use haystack_wire::ids::Slot;
-use haystack_wire::level::Level;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::shared::Change;
 
@@ -38,7 +37,6 @@ pub(crate) enum Call {
 pub(crate) struct Exchange {
     pub(crate) now: Instant,
     pub(crate) map: Option<Arc<PartitionMap>>,
-    pub(super) level: Level,
     pub(super) calls: Vec<(usize, Call)>,
     pub(super) answer: Option<(usize, Outcome)>,
     pub(crate) wakes_at: Option<Instant>,
@@ -123,8 +121,7 @@ impl<T> Task<T> {
         answer: Option<(usize, Outcome)>,
     ) -> Option<T> {
         let now = backend.now;
-        let level = *backend.level.read();
-        *self.io.write() = Exchange { now, map: backend.shared_map(), level, answer, ..Exchange::default() };
+        *self.io.write() = Exchange { now, map: backend.shared_map(), answer, ..Exchange::default() };
         let result = self.poll();
         for (tag, call) in std::mem::take(&mut self.io.write().calls) {
             match call {

@@ -166,8 +166,9 @@ fn a_node_below_the_feature_level_is_named_with_the_remedy() {
 #[test]
 fn upgrade_finalize_is_suggested_only_if_all_nodes_report_support_for_a_higher_level() {
     let old = Condition::healthy(Level::OLDEST);
-    let new = Condition::healthy(Level::LATEST);
-    let [oldest, latest] = [Level::OLDEST, Level::LATEST].map(|level| level.number().into());
+    let next = Level::new(Level::OLDEST.number() + 1);
+    let new = Condition::healthy(next);
+    let [oldest, latest] = [Level::OLDEST, next].map(|level| level.number().into());
     let suggests = |view: View| {
         let field = &to_value(&show::json(&view, &judge(&view)))["feature_level"];
         assert_eq!(
@@ -186,10 +187,10 @@ fn upgrade_finalize_is_suggested_only_if_all_nodes_report_support_for_a_higher_l
 #[test]
 fn a_level_below_the_oldest_is_a_problem_once_a_node_has_this_release() {
     let old = Condition::healthy(Level::OLDEST);
-    let new = Condition::healthy(Level::LATEST);
-    for (level, remedy) in [(3, "run `haystackctl upgrade finalize`"), (7, "the nodes raise it")] {
+    for (level, remedy) in [(3, "run `haystackctl upgrade finalize`"), (8, "the nodes raise it")] {
         assert_eq!(judge(&with(level, &[old, old, old])).health, Health::Ok);
-        let view = with(level, &[old, new, old]);
+        let mut view = with(level, &[old, old, old]);
+        env!("CARGO_PKG_VERSION").clone_into(&mut view.base.version);
         for problems in [judge(&view).problems, missing(&view), before_restart(&view, &Plans::default())] {
             assert_matches!(&problems[..], [problem] if problem.contains(remedy), "{problems:?}");
         }

@@ -13,9 +13,9 @@ use crate::lines::Record;
 
 /// The flag of a record that has a time to live.
 const EXPIRES: u8 = 1;
-/// The flag of a record whose value is a part of a collection. Release 0.1.0 refuses a file that has it.
+/// The flag of a record whose value is a part of a collection.
 const COLLECTION: u8 = 2;
-/// The flag of a part of a hash that has fields with deadlines. Release 0.6.0 refuses a file that has it.
+/// The flag of a part of a hash that has fields with deadlines.
 const DEADLINES: u8 = 4;
 /// The number of each type in a file.
 const TYPES: [(u8, Type); 5] =

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, BackupError, BackupOutput, Request};
-use haystack_client::{Connection, Error, Refusal, Usage, Version};
+use haystack_client::{Connection, Error, Usage, Version};
 use haystack_wire::layout::hash;
 use haystack_wire::layout::part::{PART_BYTES_MAX, PART_ROWS_MAX, Part, copied_indexes, copied_subkey};
 use haystack_wire::message::data::{Item, Listed, Observed, Response, UNCOMMITTED, Wanted};
@@ -166,8 +166,7 @@ fn fetch_heads(connection: &mut Connection, keys: &[Bytes]) -> Result<Vec<State>
 pub fn type_of(connection: &mut Connection, key: &Bytes) -> Result<Option<Type>, Error> {
     match inspect(connection, key) {
         Ok(State::Collection(_, excerpt)) => Ok(Some(excerpt.head.kind)),
-        // A cluster at a level that refuses the request has no collections.
-        Ok(_) | Err(Error::Refused(Refusal::Malformed)) => Ok(None),
+        Ok(_) => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -22,7 +22,7 @@ use crate::lines::Record;
 use crate::output::quoted_key;
 use crate::writer::flight::{Flight, Stage};
 use crate::writer::pipeline::{Pipe, Pipeline, Window};
-use crate::writer::{LACKS_FIELD_EXPIRY, Mode, Outcome, Writer};
+use crate::writer::{Mode, Outcome, Writer};
 use collections::{Collections, Drafted};
 
 /// The maximum number of lines in flight, equal to the client's limit. This is eight times the number of writes that
@@ -303,9 +303,6 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
                 self.refuse(number, 0, &error.to_string(), true)
             }
             Outcome::Oversized(error) => self.refuse(number, 0, &not_loaded(error.to_string()), true),
-            Outcome::LacksFieldExpiry => {
-                self.refuse(number, 0, &not_loaded(LACKS_FIELD_EXPIRY.to_owned()), true)
-            }
             Outcome::NotSent => self.note_first_missing(all.first_line),
             Outcome::Failed(error) => {
                 self.report.missing += all.lines;

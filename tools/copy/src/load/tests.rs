@@ -413,19 +413,6 @@ fn report_advises_reloading_the_whole_file_after_a_recovery_with_data_loss() {
 }
 
 #[test]
-fn deadlines_are_never_sent_to_a_cluster_that_is_not_known_to_have_them() {
-    let hashes = include_str!("../../../../tests/fuzz/seeds/lines/deadlines");
-    let mut fake = Fake::new(1, Faults::default());
-    let lines = Parser::Lines { syntax: Syntax::Dump, header: None };
-    let input = input::start(io::Cursor::new(format!("{hashes}plain\tv\n")), lines);
-    let mut told = Told::default();
-    let report = Loader::new(&mut fake, input, &mut told).run(&mut Writer::new(Mode::Overwrite));
-    assert_eq!((report.exit(None), report.lines, fake.next), (Exit::Refused, 1, 1));
-    assert_eq!(told.0, [1, 2]);
-    assert!(report.bad.iter().all(|bad| bad.message.contains("upgrade finalize")));
-}
-
-#[test]
 fn a_read_error_is_reported_and_the_earlier_lines_are_loaded() {
     struct Broken(bool);
     impl Read for Broken {

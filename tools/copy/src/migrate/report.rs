@@ -126,12 +126,8 @@ impl Cause {
             ),
             Self::FieldExpiry => (
                 "field_expiry",
-                direction.pick(
-                    "NOT copied: the cluster's feature level has no deadlines of hash fields. Run `haystackctl upgrade \
-                     finalize`, and import again",
-                    "NOT copied: the destination has no deadlines of hash fields. Export to Valkey 9, Redis 7.4 or later, \
-                     or remove the deadlines with HPERSIST",
-                ),
+                "NOT copied: the destination has no deadlines of hash fields. Export to Valkey 9, Redis 7.4 or later, \
+                 or remove the deadlines with HPERSIST",
             ),
         };
         (kind, message.to_owned())

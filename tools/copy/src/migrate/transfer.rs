@@ -84,7 +84,7 @@ impl<'a> Transfer<'a> {
             ignores_clients: asked.ignore_clients,
             connection: context.open()?,
             client: context.client()?,
-            writer: Writer::new(mode).at_level_of(context)?,
+            writer: Writer::new(mode),
             evictions: ClusterEvictions::begin(context)?,
             value_limit,
             start: now(),

@@ -39,7 +39,7 @@ pub fn write_all(
     // Only the cluster of the backup can have a gateway that owns its unacknowledged deliveries.
     let is_origin =
         connection.map().map_err(|error| context.failure(&error, false))?.cluster == summary.header.cluster;
-    let mut writer = Writer::for_backup(Mode::InPlace).at_level_of(context)?;
+    let mut writer = Writer::for_backup(Mode::InPlace);
     writer.unacked = is_origin.then(Unacked::default);
     let (sender, receiver) = sync_channel(BATCHES);
     let mut progress = Progress { meter: Meter::new(), total: summary.totals.keys };
@@ -51,11 +51,6 @@ pub fn write_all(
     if let Some(stop) = report.stop {
         return Err(match stop.error {
             error @ Error::Refused(Refusal::RestoreEnded) => Failure::new(Exit::Refused, error.to_string()),
-            // A daemon of 0.6.0 does not tell these causes apart.
-            Error::Refused(Refusal::Forbidden) => Failure::new(
-                Exit::Refused,
-                "permission denied: the key file lacks the right to write, or another restore has taken over",
-            ),
             error => context.failure(&error, true),
         });
     }

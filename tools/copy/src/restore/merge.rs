@@ -12,12 +12,11 @@ use super::fields::{Revivals, prune_again};
 use super::queues::Queues;
 use super::selection::{Expiries, Selection};
 use crate::backup::{Source, Summary};
-use crate::context::Context;
 use crate::failure::Failure;
 use crate::lines::Record;
 use crate::meter::Meter;
 use crate::writer::unacked::{Unacked, holds_unacked};
-use crate::writer::{LACKS_FIELD_EXPIRY, Mode, Outcome, Writer};
+use crate::writer::{Mode, Outcome, Writer};
 
 /// The number of records between two checks for a signal.
 const BATCH_RECORDS: usize = 1024;
@@ -70,12 +69,11 @@ impl<'a> Merge<'a> {
         connection: &'a mut Connection,
         selection: &'a Selection<'a>,
         overwrites: bool,
-        context: &Context,
-    ) -> Result<Self, Failure> {
+    ) -> Self {
         let mode = if overwrites { Mode::Overwrite } else { Mode::Keep };
-        let mut writer = Writer::for_backup(mode).at_level_of(context)?;
+        let mut writer = Writer::for_backup(mode);
         writer.unacked = Some(Unacked::default());
-        Ok(Self {
+        Self {
             connection,
             selection,
             overwrites,
@@ -84,7 +82,7 @@ impl<'a> Merge<'a> {
             revivals: Revivals::default(),
             meter: Meter::new(),
             tally: Tally::default(),
-        })
+        }
     }
 
     /// Writes what `convert` makes of each selected record; its error is a reserved name. `queues` are the keys that
@@ -195,9 +193,6 @@ impl<'a> Merge<'a> {
             Outcome::Drafted | Outcome::Skipped | Outcome::NotSent => {}
             Outcome::Invalid(reason) => _ = tally.refused.get_or_insert((record.key, reason)),
             Outcome::Oversized(error) => _ = tally.refused.get_or_insert((record.key, error.to_string())),
-            Outcome::LacksFieldExpiry => {
-                _ = tally.refused.get_or_insert((record.key, LACKS_FIELD_EXPIRY.to_owned()))
-            }
             Outcome::Failed(error) | Outcome::Unknown(_, error) => {
                 tally.stop.get_or_insert(error);
             }

@@ -121,7 +121,7 @@ pub fn restore_prefix(
     let interrupted = stop_after_cleanup()?;
     let overwrites = matches!(existing, Existing::Overwrite { .. });
     let queues = Vec::from_iter(queues);
-    let merge = Merge::new(&mut connection, selection, overwrites, context)?;
+    let merge = Merge::new(&mut connection, selection, overwrites);
     let tally = merge.run(&source, &summary, &queues, &|record| Some(Ok(record)), &interrupted);
     let conflicts = &tally.conflicts;
     // Copies come after all originals, so that none takes the name of a key in the backup.
@@ -129,7 +129,7 @@ pub fn restore_prefix(
     let copies = match existing {
         Existing::Copy(suffix) if may_copy => {
             let queues = Vec::from_iter(queues.iter().filter_map(|queue| suffix.name(queue, conflicts)));
-            let merge = Merge::new(&mut connection, selection, false, context)?;
+            let merge = Merge::new(&mut connection, selection, false);
             merge.run(&source, &summary, &queues, &|record| suffix.copy(record, conflicts), &interrupted)
         }
         _ => Tally { is_complete: true, ..Tally::default() },

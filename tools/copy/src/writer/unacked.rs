@@ -100,9 +100,9 @@ impl Unacked {
             let tag = range.tag();
             let query = range.typed_query(UNACKED_PREFIX.into(), PAGE_BYTES, false);
             let page = match range.read(ask(connection, Request::Query(query))) {
-                // There are no deliveries below feature level 4, and a key without the right to read may still write.
+                // A key without the right to read may still write.
                 // A confined user's key cannot list deliveries, so those of a queue that it deletes may still return.
-                Err(Error::Refused(Refusal::Malformed | Refusal::Forbidden | Refusal::Denied(_))) => break,
+                Err(Error::Refused(Refusal::Forbidden | Refusal::Denied(_))) => break,
                 page => page?,
             };
             // A string with such a name is a user's, from before the prefix was reserved.

@@ -49,9 +49,6 @@ pub(crate) struct Restore {
     /// Give each key the time to live that it had in the backup. This revives expired sessions and locks
     #[structopt(long)]
     pub(crate) keep_expired: bool,
-    /// The default. Scripts for earlier releases pass it
-    #[structopt(long = "drop-expired", hidden = true, conflicts_with = "keep-expired")]
-    _drop_expired: bool,
     /// Issue only fencing tokens above TOKEN, the highest that was ever issued, and proceed even if clocks disagree
     #[structopt(long, value_name = "TOKEN", parse(try_from_str = token), conflicts_with_all = &["prefix", "given"])]
     pub(crate) tokens_above: Option<u64>,

@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::{Connection, Error, Refusal, StaleRead, Version, Versioned};
+use haystack_client::{Connection, StaleRead, Version, Versioned};
 use haystack_copy::lines::{TypedSchema, fits_plain};
 use haystack_copy::reader::{self, ReadError};
 use haystack_elements::{Typed, elements_of};
@@ -50,8 +50,6 @@ pub(crate) fn get(asked: &Get, context: &Context) -> Result<Exit, Failure> {
         match read {
             Ok(()) if is_collection => return Ok(Exit::Done),
             Ok(()) => found = string,
-            // A cluster at a level that refuses the request has no collections.
-            Err(ReadError::Cluster(Error::Refused(Refusal::Malformed))) => {}
             Err(ReadError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
                 return Ok(Exit::Done);
             }

@@ -126,7 +126,7 @@ fn give_key(
         let user = existing(name, in_effect(reading, name)).map_err(|problem| refused(&problem))?;
         key = user.key.unwrap_or(unused);
         is_from_file = reading.shared.entry(name).is_none();
-        user.key.is_none().then(|| change_to(Some(User { key: Some(key), ..user }), name, reading, context)).transpose()
+        Ok(user.key.is_none().then(|| change_to(Some(User { key: Some(key), ..user }), name, reading)))
     })?;
     editor.confirm(CATCHES_UP);
     if is_from_file {

@@ -118,7 +118,7 @@ mod tests {
         let text = text(&view_of([status]));
         let lines = words(&text);
         let id = |number: u8| format!("{number:02x}").repeat(16);
-        let first = [&id(1), "127.0.0.1:7400", "alive", "up", "-", "-", "0.1.0"];
+        let first = [&id(1), "127.0.0.1:7400", "alive", "up", "-", "-", "0.7.0"];
         assert_eq!(lines[1][1..], first, "{text}");
         assert_eq!(lines[2], ["n2", &id(2), "127.0.0.2:7400", "alive", "up", "east", "h2", "-"], "{text}");
         assert_eq!(lines[3], ["n3", &id(3), "127.0.0.3:7400", "dead", "suspect", "-", "-", "-"], "{text}");
@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(
             json["members"],
             json!([
-                row(1, "alive", "up", Some("0.1.0")),
+                row(1, "alive", "up", Some("0.7.0")),
                 row(2, "alive", "up", None),
                 row(3, "dead", "suspect", None)
             ])

@@ -55,7 +55,7 @@ pub(super) fn connect(context: &Context) -> Result<(Connection, View), Failure> 
 
 /// Passes a status on, if the command can work with the daemon that sent it and with the cluster's feature level.
 pub(super) fn checked(view: View, context: &Context) -> Result<View, Failure> {
-    context.requirement.check(&view.base, view.base_details())?;
+    context.requirement.check(&view.base)?;
     Ok(view)
 }
 
@@ -157,7 +157,7 @@ pub(crate) fn wait_ready(context: &Context) -> Result<Exit, Failure> {
     loop {
         let seen = look(&mut connection, limit.left().min(POLL_TIMEOUT));
         if let Ok(view) = &seen {
-            context.requirement.check(&view.base, view.base_details())?;
+            context.requirement.check(&view.base)?;
         }
         let missing = match &seen {
             Ok(view) => haystack_status::missing(view).join("; "),

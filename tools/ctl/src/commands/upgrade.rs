@@ -39,7 +39,7 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
     let (mut connection, view) = connect(context)?;
     view.founded()?;
     let levels = Levels::of(&view);
-    let lagging = lagging(&view);
+    let lagging = lagging(&view, levels.newest.max(Level::LATEST));
     let level = match levels.current {
         current if current.is_served() => levels.common.max(current),
         // An absent member must not keep the others from serving.
@@ -137,10 +137,9 @@ fn first_key_from(
     }
 }
 
-/// The names of the members that are not known to run this release or a later one.
-fn lagging(view: &View) -> Vec<&str> {
-    let lags = |row: &&NodeStatus| {
-        view.condition(row.node).is_none_or(|node| !node.supported.includes(Level::LATEST))
-    };
+/// The names of the members that are not known to support a level.
+fn lagging(view: &View, level: Level) -> Vec<&str> {
+    let lags =
+        |row: &&NodeStatus| view.condition(row.node).is_none_or(|node| !node.supported.includes(level));
     view.members().filter(lags).map(|row| row.name.as_str()).collect()
 }

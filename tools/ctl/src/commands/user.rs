@@ -171,7 +171,7 @@ fn apply(
             return Err(refused(&format!("nothing is set for {name}: see `haystackctl user list`")));
         }
         description = done;
-        change_to(user, name, reading, context).map(Some)
+        Ok(Some(change_to(user, name, reading)))
     });
     if let Err(mut failure) = changed {
         if let Some(token) = token.filter(|_| failure.exit == Exit::Unknown) {

@@ -395,31 +395,9 @@ fn finalize_with(supported: [Level; 4]) -> (i32, String) {
 /// one would end with status 4.
 #[test]
 fn upgrade_finalize_is_refused_and_names_the_nodes_on_an_older_release() {
-    let (status, said) = finalize_with([Level::LATEST, Level::OLDEST, Level::LATEST, Level::OLDEST]);
+    let next = Level::new(Level::OLDEST.number() + 1);
+    let (status, said) = finalize_with([next, Level::OLDEST, next, Level::OLDEST]);
     assert!(status == 3 && said.contains("is not supported by n2, n4:"), "{status}: {said}");
-}
-
-#[test]
-fn upgrade_finalize_warns_if_no_daemon_was_restarted_with_this_release() {
-    let (_, said) = finalize_with([Level::OLDEST; 4]);
-    assert!(said.contains("which n1, n2, n3, n4 may not.") && said.contains("restart"), "{said}");
-}
-
-/// The scripted daemon drops requests for data, so sending one would end in a timeout.
-#[test]
-fn a_daemon_of_a_release_that_is_too_old_is_refused_with_the_remedy() {
-    let daemon = cluster();
-    daemon.script(|cluster| cluster.supported[0] = Level::OLDEST.previous());
-    for line in
-        ["status", "members", "wait --ready", "events", "drain n3", "recover", "incr k", "dump", "list"]
-    {
-        let (status, _, said) = ctl(&daemon, line);
-        assert!(
-            status == 3 && said.contains("n1 runs release") && said.contains("upgrade.md"),
-            "{line}: {said}"
-        );
-    }
-    assert!(daemon.script(|cluster| cluster.orders.is_empty()));
 }
 
 #[test]

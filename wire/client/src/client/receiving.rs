@@ -17,7 +17,6 @@ use crate::download::{Downloads, Ended, Io};
 use crate::key::Key;
 use crate::ops::{Op, State, Wrapping};
 use crate::probes::is_probe;
-use crate::reasons;
 use crate::refusals::on_refused;
 use crate::routing::ended;
 use crate::servers::News;
@@ -219,7 +218,6 @@ impl Client {
                 _ => return,
             }
         }
-        reasons::restore(&op.work, &mut reply.outcome);
         if let Outcome::Refused(refusal) = &reply.outcome {
             // Only the first reply to an attempt shows whether that attempt was appended.
             if !op.end_attempt(attempt) {

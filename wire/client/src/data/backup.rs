@@ -48,8 +48,6 @@ const QUICK_ATTEMPTS: u32 = 8;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The pause between attempts once [`QUICK_ATTEMPTS`] have failed. It is long because every attempt delays writes.
 const LONG_PAUSE: Duration = Duration::from_secs(4);
-/// A feature level that was just raised reaches all nodes within this time.
-const LEVEL_DELAY: Duration = Duration::from_millis(400);
 /// How often probes are repeated after a hold has expired. A leader delays large commits for a second after each probe.
 const REPROBE_PERIOD: Duration = Duration::from_millis(400);
 /// A leader accepts probes again within this time after a hold has expired.
@@ -89,11 +87,6 @@ pub enum BackupError {
         "it needs a key with the rights `r` and `a`, because it delays writes. `haystackctl dump` needs only `r`"
     )]
     Forbidden,
-    /// The cluster is below feature level 4.
-    #[error(
-        "it needs feature level 4. Upgrade all nodes, then run `haystackctl upgrade finalize`. Until then, use `haystackctl dump`"
-    )]
-    FeatureLevel,
     /// A node ran out of memory for old values, although it slowed writes.
     #[error(
         "keys were overwritten faster than they were read, until their old values filled an eighth of a node's \
@@ -321,7 +314,6 @@ impl Backup {
                 return self.end_attempt(Phase::Waiting(now + RETRY_PAUSE));
             }
             Err(Error::Refused(Refusal::Forbidden)) => Err(BackupError::Forbidden),
-            Err(Error::Refused(Refusal::Malformed)) => Err(BackupError::FeatureLevel),
             // A large commit has begun since the probe.
             Err(Error::Refused(Refusal::Overloaded)) if !is_first && self.phase == Phase::Holding => {
                 Err(BackupError::TooSlow)
@@ -533,8 +525,7 @@ impl Backup {
         let pause = match error {
             _ if attempts >= QUICK_ATTEMPTS && is_overdue => None,
             BackupError::Forbidden | BackupError::Request(..) => None,
-            BackupError::FeatureLevel | BackupError::WriteRate if self.failures.contains(&error) => None,
-            BackupError::FeatureLevel => Some(LEVEL_DELAY),
+            BackupError::WriteRate if self.failures.contains(&error) => None,
             _ if attempts >= QUICK_ATTEMPTS => Some(LONG_PAUSE),
             _ => Some(PAUSE_MAX.min(RETRY_PAUSE * (1 << attempts))),
         };

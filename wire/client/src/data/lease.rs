@@ -32,7 +32,7 @@ const MARGIN: Duration = Duration::from_millis(2);
 const SLOW_ANSWERS_MAX: u32 = 8;
 /// How long a leader may hold a waiter's request. This bounds how long a silently failed leader goes unnoticed.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// The pause between attempts while this client cannot queue, as at a leader of the previous release.
+/// The pause between attempts while this client cannot queue.
 const UNQUEUED_PAUSE: Duration = Duration::from_millis(200);
 
 /// The state of a [`Lease`].

@@ -166,7 +166,7 @@ pub struct LargeCommit {
     /// Keys with a condition on their absence that must not have been set since their read.
     pub absences: Absences,
     /// Further keys that must be absent, each with the log position at which it was read so. The transaction must not use
-    /// them. Unlike the keys of conditions, they usually need neither a lock nor room in the log. They need feature level 9.
+    /// them. Unlike the keys of conditions, they usually need neither a lock nor room in the log.
     pub unlocked: Vec<(Bytes, LogIndex)>,
     /// Whether the commit removes about as much as it adds, so that a full store may admit it.
     pub is_draining: bool,

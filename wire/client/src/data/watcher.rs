@@ -10,7 +10,6 @@ use std::collections::VecDeque;
 use haystack_wire::Instant;
 use haystack_wire::ids::{HistoryId, LogIndex};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Event, EventKind, Pattern, Query, Response};
 use haystack_wire::message::directory::PartitionMap;
 
@@ -217,7 +216,7 @@ impl Watcher {
 
     fn query(&mut self, tag: Tag) -> Option<Query> {
         let range = self.cursor.get_mut(tag)?;
-        let is_whole = self.keeps_copy && range.position.is_some() && !range.state.has_old_leader;
+        let is_whole = self.keeps_copy && range.position.is_some();
         let buffer = &range.state;
         match buffer.need(range.position.is_some()) {
             Need::Changes => {
@@ -278,13 +277,6 @@ impl Watcher {
             return Err(TaskError::TooManyWatchers);
         }
         let Some(range) = self.cursor.get_mut(tag) else { return Ok(()) };
-        // A native client does not know the feature level, and an older daemon takes `WatchWhole` for an invalid write.
-        // Only one request falls back, since the leader may be upgraded.
-        let is_refused = matches!(outcome, Err(Error::Refused(Refusal::Malformed | Refusal::Forbidden)));
-        range.state.has_old_leader = self.keeps_copy && is_refused && !range.state.has_old_leader;
-        if range.state.has_old_leader {
-            return Ok(());
-        }
         let start = range.position;
         let is_empty_put = |event: &Event| matches!(&event.kind, EventKind::Put(value) if value.is_empty());
         let may_ask_types = self.needs_types && !range.state.lacks_types && start.is_some();

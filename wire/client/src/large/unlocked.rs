@@ -18,7 +18,7 @@
 //! The holder of a lock may be waiting for this commit, so an observation waits only briefly. In doubt, or once it is
 //! aborted, the commit starts again and locks these keys like the others.
 //!
-//! An immediate `Decide` needs feature level 9. The log holds nothing new.
+//! The log holds nothing new.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -208,18 +208,6 @@ fn an_unknown_write_is_resolved_by_the_new_owner_of_its_key() {
     assert_eq!((at.group, writes(&sim)), (GroupId(1), 2));
 }
 
-#[test]
-fn a_group_cannot_rule_out_a_write_in_the_session_of_a_younger_group() {
-    let mut sim = ClientSim::new(5, 1, 1);
-    put(&mut sim, &"k".into(), "1");
-    sim.daemons[0].default_act = Act::ServeSilently;
-    let told = sim.call(Operation::put("k", "2"), 1000);
-    let Err(Error::Unknown(mut ticket)) = told else { panic!("must be unknown: {told:?}") };
-    ticket.session.group = GroupId(2);
-    sim.daemons[0].default_act = Act::Answer(Outcome::NeverApplies);
-    assert_eq!(sim.call(Operation::Resolve(ticket), 5000), Ok(Answer::Expired));
-}
-
 /// Moves the only group to a new node, and makes the old daemons redirect to it.
 fn move_away(sim: &mut ClientSim, new: usize) {
     let node = sim.daemons[new].node;

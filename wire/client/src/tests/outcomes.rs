@@ -194,36 +194,6 @@ fn a_long_idle_session_is_closed_and_replaced() {
 }
 
 #[test]
-fn sessions_without_an_owner_are_replaced_and_close_after_their_last_write() {
-    use haystack_wire::level::{Feature, Level};
-
-    let mut sim = ClientSim::with(14, 1, 1, |config| config.timeouts.retry = ms(20_000));
-    // Returns how many sessions were ever opened, and how many are open.
-    let write_at = |sim: &mut ClientSim, level| {
-        sim.client.handle_level(sim.now, level);
-        sim.call(put("a", "0"), 5000).unwrap();
-        (sim.client.stats().sessions, sim.cluster().sessions())
-    };
-    assert_eq!(write_at(&mut sim, Feature::Grants.level().previous()), (1, 1));
-    sim.daemons[0].script.push_back(Act::Keep);
-    let slow = sim.submit(put("slow", "1"), 20_000);
-    sim.run(10);
-    assert_eq!(write_at(&mut sim, Level::LATEST), (2, 2));
-    sim.run(10_000);
-    assert_eq!(write_at(&mut sim, Level::LATEST), (2, 2));
-    sim.release(0);
-    assert_eq!(effect(sim.finish(slow)), Effect::Written);
-    sim.run(10_000);
-    assert_eq!(write_at(&mut sim, Level::LATEST), (2, 1));
-
-    // The second session's leader may not have known the level yet.
-    sim.run(15_000);
-    assert_eq!(write_at(&mut sim, Level::LATEST).0, 3);
-    sim.run(40_000);
-    assert_eq!(write_at(&mut sim, Level::LATEST), (3, 1));
-}
-
-#[test]
 fn a_resent_write_acknowledges_the_replies_received_meanwhile() {
     let mut sim = ClientSim::new(15, 1, 1);
     sim.call(put("a", "0"), 5000).unwrap();

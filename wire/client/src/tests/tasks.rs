@@ -235,24 +235,13 @@ fn a_watcher_applies_backpressure_and_fails_on_lost_history_or_an_invalid_token(
 }
 
 #[test]
-fn a_watcher_with_a_copy_falls_back_for_one_request_if_its_leader_is_older() {
-    use haystack_wire::message::client::Refusal::{Forbidden, Malformed};
-
+fn a_watcher_with_a_copy_asks_for_whole_changes() {
     let map = map(1);
     let mut watcher = Watcher::new(Pattern::Prefix("k".into()));
     watcher.set_keeps_copy(true);
     answer(&mut watcher, &map, &[], 5);
-    for refusal in [Malformed, Forbidden] {
-        let (tag, request) = watcher.poll_request(&map, START).unwrap();
-        assert_matches!(request, Request::Query(Query::WatchWhole { from: LogIndex(5), .. }));
-        watcher.handle_outcome(tag, Err(Error::Refused(refusal)), START);
-        assert_eq!(answer(&mut watcher, &map, &[], 5), 1);
-    }
-    for _ in 0..2 {
-        let (tag, _) = watcher.poll_request(&map, START).unwrap();
-        watcher.handle_outcome(tag, Err(Error::Refused(Forbidden)), START);
-    }
-    assert_eq!(watcher.error(), Some(&Error::Refused(Forbidden).into()));
+    let (_, request) = watcher.poll_request(&map, START).unwrap();
+    assert_matches!(request, Request::Query(Query::WatchWhole { from: LogIndex(5), .. }));
 }
 
 #[test]
@@ -356,7 +345,7 @@ fn a_lock_waiter_retries_only_when_it_is_woken_or_the_lock_expires() {
 }
 
 #[test]
-fn a_lock_waiter_polls_a_leader_that_has_no_queues_and_gives_up_without_a_write() {
+fn a_lock_waiter_that_cannot_queue_polls_and_gives_up_without_a_write() {
     let mut lock = Locking::new(true);
     lock.expect(0, "acquire", found("other", Some(60_000)));
     lock.expect(10, "await", Err(Error::Refused(Refusal::Malformed)));

@@ -47,7 +47,7 @@ pub struct Parameters<'a> {
     pub versions: Option<Versions>,
     /// The sender's [feature bits](crate::FEATURES).
     pub features: Option<u64>,
-    /// The sender's feature levels, in a HELLO, RETRY or WELCOME. Release 0.6.0 sends none.
+    /// The sender's feature levels, in a HELLO, RETRY or WELCOME.
     pub levels: Option<Levels>,
     /// The sender's contribution to key derivation: `random_a` in a HELLO, `random_b` in a WELCOME.
     pub random: Option<[u8; 16]>,

@@ -29,9 +29,13 @@ fn verdicts(sim: &LinkSim) -> [Option<Age>; 2] {
 }
 
 #[test]
-fn a_handshake_that_lacks_any_feature_bit_is_refused_at_either_end() {
+fn a_handshake_that_lacks_levels_or_any_feature_bit_is_refused_at_either_end() {
+    let without_bit = |bit: u32| Limits { features: FEATURES & !(1 << bit), ..with_levels(8, 9) };
     for bit in 0..11 {
-        let old = Limits { features: FEATURES & !(1 << bit), ..Limits::default() };
+        assert_eq!(verdicts(&dialed(with_levels(8, 9), without_bit(bit)))[0], Some(Age::TooOld));
+        assert_eq!(verdicts(&dialed(without_bit(bit), with_levels(8, 9)))[1], Some(Age::TooOld));
+    }
+    for old in [Limits::default(), Limits { features: 0, ..Limits::default() }] {
         let sim = dialed(with_levels(8, 9), old);
         assert_eq!(verdicts(&sim), [Some(Age::TooOld), None]);
         assert_eq!((sim.link(1, 0), sim.stats(0).half_open, sim.stats(0).datagrams_out), (None, 0, 0));
@@ -42,8 +46,8 @@ fn a_handshake_that_lacks_any_feature_bit_is_refused_at_either_end() {
 }
 
 #[test]
-fn programs_link_if_they_share_a_level_or_one_announces_none() {
-    for other in [with_levels(8, 9), with_levels(9, 10), Limits::default()] {
+fn programs_link_if_they_share_a_level() {
+    for other in [with_levels(8, 9), with_levels(9, 10)] {
         for sim in [dialed(with_levels(8, 9), other), dialed(other, with_levels(8, 9))] {
             assert!(sim.is_established(1, 0));
             assert_eq!(verdicts(&sim), [None, None]);

@@ -1,6 +1,6 @@
 //! The questions that a node passes to its Redis port.
 //!
-//! A [`Control`] is encoded as a [`RedisCommand`] with fixed words, as in 0.6.0. A daemon ignores words that it does not know.
+//! A [`Control`] is encoded as a [`RedisCommand`] with fixed words. A daemon ignores words that it does not know.
 
 use bytes::Bytes;
 

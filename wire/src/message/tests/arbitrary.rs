@@ -476,7 +476,6 @@ pub(super) fn peer_message() -> BoxedStrategy<PeerMessage> {
         }),
         1 => addr().prop_map(|addr| Misaddressed { addr }),
         1 => amount().prop_map(|mark| ReportPull { mark }),
-        1 => (amount(), vec(report(), 0..5)).prop_map(|(mark, replicas)| Report { mark, replicas }),
         1 => (amount(), vec(report(), 0..5), amount()).prop_map(|(mark, replicas, evictable_bytes)| {
             let report = Box::new(report::NodeReport { replicas, evictable_bytes, ..Default::default() });
             NodeReport { mark, report }

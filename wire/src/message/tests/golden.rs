@@ -42,7 +42,7 @@ use crate::message::election::{
 use crate::message::gateways::{GatewayReport, PrimaryChoice};
 use crate::message::health::{Checkup, Concern, Echo, Finding, Fitness, Probe, Signs, Term, Vitals};
 use crate::message::large::LargeReply;
-use crate::message::memory::{Footprint, MemoryReport, PartitionSize};
+use crate::message::memory::{MemoryReport, PartitionSize};
 use crate::message::snapshot::Part;
 use crate::message::{ClientMessage, ForwardToken, PeerMessage, ServerMessage, SnapshotId};
 use crate::slot::even_partitions;
@@ -118,9 +118,21 @@ fn has_all_kinds<T>(samples: &[(T, &str)], at: usize, last: u8)
 where
     T: crate::codec::Decode + PartialEq + core::fmt::Debug,
 {
+    has_all_kinds_but(samples, at, last, &[]);
+}
+
+/// Like [`has_all_kinds`], for an enum whose `retired` tags must not be used again.
+fn has_all_kinds_but<T>(samples: &[(T, &str)], at: usize, last: u8, retired: &[u8])
+where
+    T: crate::codec::Decode + PartialEq + core::fmt::Debug,
+{
     let bytes: Vec<_> = samples.iter().map(|(_, notation)| unhex(notation)).collect();
     for tag in 1..=last {
-        assert!(bytes.iter().any(|bytes| bytes[at] == tag), "no sample of kind {tag}");
+        assert_eq!(
+            bytes.iter().any(|bytes| bytes[at] == tag),
+            !retired.contains(&tag),
+            "a sample of kind {tag}"
+        );
     }
     let mut next = bytes[0].clone();
     next[at] = last + 1;
@@ -399,10 +411,6 @@ fn peers() -> Vec<(PeerMessage, String)> {
             "11 404d 01 c0000000ffffffff 09".to_owned(),
         ),
         (
-            PeerMessage::Footprint(Footprint { resident: 9, ceiling: 77, is_near_ceiling: true }),
-            "23 09 404d 01".to_owned(),
-        ),
-        (
             PeerMessage::Probe(Box::new(Probe {
                 sequence: 9,
                 sent_us: 77,
@@ -428,10 +436,6 @@ fn peers() -> Vec<(PeerMessage, String)> {
             format!("26 01 09 {VITALS} 01 0b 06 01 12 0000000000000007"),
         ),
         (PeerMessage::ReportPull { mark: 77 }, "0a 404d".to_owned()),
-        (
-            PeerMessage::Report { mark: 77, replicas: vec![report(); 2] },
-            format!("0b 404d 02 {REPORT} {REPORT}"),
-        ),
     ];
     let wrap = |message| PeerMessage::Broadcast { group: GROUP, view: VIEW, message };
     peers.extend(
@@ -567,23 +571,21 @@ fn outcomes_match_golden_bytes() {
 }
 
 #[test]
-fn outcomes_with_reasons_have_their_own_bytes_and_those_of_level_8() {
+fn outcomes_with_reasons_match_golden_bytes() {
     use crate::message::client::Decline;
     use crate::message::data::Response;
     let samples = [
-        (Outcome::Refused(Refusal::Collection), "08 0c", "08 08"),
-        (Outcome::Refused(Refusal::RestoreEnded), "08 0d", "08 08"),
-        (Outcome::Refused(Refusal::Declined(Decline::Guard)), "08 0e 03", "08 08"),
-        (Outcome::Refused(crate::grant::Denial::Session.into()), "08 0f 05", "08 08"),
-        (Response::Tracker(3).into(), "0a 12 03", "0a 0c 03"),
-        (Response::Progress(true).into(), "0a 13 01", "0a 0c 01"),
-        (Response::Ended.into(), "0a 15", "0a 08"),
+        (Outcome::Refused(Refusal::Collection), "08 0c"),
+        (Outcome::Refused(Refusal::RestoreEnded), "08 0d"),
+        (Outcome::Refused(Refusal::Declined(Decline::Guard)), "08 0e 03"),
+        (Outcome::Refused(crate::grant::Denial::Session.into()), "08 0f 05"),
+        (Response::Tracker(3).into(), "0a 12 03"),
+        (Response::Progress(true).into(), "0a 13 01"),
+        (Response::Ended.into(), "0a 15"),
     ];
-    let refusals = samples[..4].iter().map(|(outcome, own, _)| (outcome.clone(), *own));
+    let refusals = samples[..4].iter().cloned();
     has_all_kinds(&Vec::from_iter(outcomes().into_iter().skip(10).chain(refusals)), 1, 15);
-    for (outcome, own, older) in samples {
-        check(&[(outcome.without_reasons().unwrap(), older), (outcome, own)]);
-    }
+    check(&samples);
     check(&[(Outcome::from(Response::Held(LogIndex(9))), "0a 14 09")]);
 }
 
@@ -598,5 +600,5 @@ fn server_messages_match_golden_bytes() {
 fn peer_messages_match_golden_bytes() {
     let samples = borrowed(all_peers());
     check(&samples);
-    has_all_kinds(&samples, 0, 48);
+    has_all_kinds_but(&samples, 0, 48, &[11, 28, 34, 35, 44]);
 }

@@ -98,7 +98,7 @@ fn sized(len: usize) -> Server {
 fn cost(server: &mut Server, len: usize, template: &str, allows_moves: bool) -> [usize; 5] {
     let command = [template.replace('#', &(len / 2).to_string()).replace("$$", &(len - 1).to_string())];
     for limits in [Limits::SMALL, BULK] {
-        server.limits = Limits { allows_moves, allows_field_expiry: true, ..limits };
+        server.limits = Limits { allows_moves, ..limits };
         match server.run(&command) {
             (replies, _) if matches!(replies[0], Reply::Refused(_)) => {}
             (replies, _) if matches!(replies[0], Reply::Error(_)) => panic!("{template}: {replies:?}"),
@@ -153,7 +153,6 @@ fn a_consumer_that_owns_much_of_its_group_has_its_entries_read_as_a_range() {
 #[test]
 fn hkeys_reads_no_long_values_unless_the_buffer_has_changed_the_hash() {
     let mut server = Server::default();
-    server.limits.allows_field_lists = true;
     let long_name = "n".repeat(100);
     server.run(&numbered(&format!("hset h {long_name}# {}", "v".repeat(1000)), 0..20));
     let names = |count| Reply::strings((0..count).map(|at| Bytes::from(format!("{long_name}{at}"))));

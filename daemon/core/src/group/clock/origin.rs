@@ -27,7 +27,6 @@ use crate::election::Election;
 use crate::group::Group;
 use crate::group::replica::Replica;
 use crate::mutation::{mutate, mutated};
-use crate::store::Store;
 
 /// How long a new leader waits for wall clocks. A peer's arrives within 0.2 s of its link.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -160,13 +159,8 @@ impl Group {
         self.clock.term.latest_date.is_none() && self.replica.is_settled() && self.store().is_some()
     }
 
-    /// Whether the partition has an origin. That proves the feature level, which a restarted node may not know yet.
-    pub(crate) fn has_origin(&self) -> bool {
-        self.store().map_or(0, Store::origin) != 0
-    }
-
-    /// Tells a leader the dates. Call this only at a feature level that has origins. Returns whether the replica must be
-    /// flushed, and a gap that was too long to count as an outage.
+    /// Tells a leader the dates. Returns whether the replica must be flushed, and a gap that was too long to count as an
+    /// outage.
     pub(crate) fn set_dates(&mut self, now: Instant, dates: Dates) -> (bool, Option<Duration>) {
         // A leader that hears too few wall clocks continues the last ones on its monotonic clock, which also makes its
         // stamps. Dropping the origin would lose an outage that follows a stall.

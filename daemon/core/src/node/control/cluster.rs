@@ -200,7 +200,7 @@ impl Cluster {
             self.send_inquiries(cx);
         }
         self.membership.handle_timeout(cx);
-        self.checkups.handle_timeout(cx, &self.membership, &self.profiles);
+        self.checkups.handle_timeout(cx, &self.membership);
         if self.gateways.is_due(cx.now) {
             self.review_gateways(cx);
         }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
-use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent};
 use haystack_wire::message::directory::{NodeInfo, NodeState};
 use haystack_wire::message::maintenance::{ClusterMode, Maintenance};
@@ -167,7 +166,7 @@ impl CoordinatorRole {
             Request::Maintain(client, request) => {
                 let map = directory.map()?;
                 let supported = |node| {
-                    mutate!(cluster.config(), LevelRaisedEarly => return Level::LATEST);
+                    mutate!(cluster.config(), LevelRaisedEarly => return cluster.config().feature_level);
                     cluster.profiles().supported_by(node)
                 };
                 return decide_mode(directory, next_mode(map, directory.mode(), request, client, supported));
@@ -324,12 +323,9 @@ fn member_statuses(
     for member in membership.members() {
         let is_compatible = member.versions.0 <= versions.max
             && versions.min <= member.versions.1
-            && cluster
-                .profiles()
-                .reported_by(member.node)
-                .is_some_and(|it| it.includes(level.max(Level::OLDEST)));
+            && cluster.profiles().reported_by(member.node).is_some_and(|it| it.includes(level));
         let is_admitted = directory.map().is_some_and(|map| map.record(member.node).is_some());
-        let is_shut_out = cluster.is_shut_out(cx.now, cx.transport, member.node, member.addr);
+        let is_shut_out = Cluster::is_shut_out(cx.now, cx.transport, member.addr);
         let health = match member.state {
             // Only this node can be in the state `Left`: other members are forgotten when they leave.
             MemberState::Left => Health::Ended,

@@ -20,7 +20,7 @@ use haystack_wire::message::plan::Settings;
 use haystack_wire::message::report::NodeReport;
 use haystack_wire::message::shared::{Extension, Summary};
 use haystack_wire::message::{PeerMessage, ServerMessage};
-use haystack_wire::sorted::SortedMap;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use super::cluster::{Cluster, Liveness, node_info};
 use super::coordinator::CoordinatorRole;
@@ -65,8 +65,8 @@ impl StatusReply {
 struct Round {
     deadline: Instant,
     requests: Vec<(LinkId, u64)>,
-    /// The peers that have yet to report, with the parts that they have sent.
-    awaited: Reports,
+    /// The peers that have yet to report.
+    awaited: SortedSet<NodeId>,
     reports: Reports,
 }
 
@@ -122,13 +122,13 @@ impl StatusCollector {
         cx: &Context<'_>,
         cluster: &Cluster,
         from: NodeId,
-        part: PeerMessage,
+        mark: u64,
+        report: NodeReport,
     ) {
         if let Some(round) = &mut self.round
-            && let Some((mark, report)) = round.awaited.get_mut(&from).and_then(|sent| sent.add_part(part))
             && mark == self.mark
+            && round.awaited.remove(&from)
         {
-            round.awaited.remove(&from);
             round.reports.insert(from, report);
             self.handle_timeout(cx, cluster);
         }
@@ -163,7 +163,7 @@ impl StatusCollector {
         let mut peers: Vec<_> = cx.transport.peers().filter(|(_, node)| liveness.responds(*node)).collect();
         let pull = PeerMessage::ReportPull { mark: self.mark };
         peers.retain(|(link, _)| cx.transport.try_send(cx.now, *link, Class::Client, &pull));
-        let awaited = peers.into_iter().map(|(_, node)| (node, NodeReport::default())).collect();
+        let awaited = peers.into_iter().map(|(_, node)| node).collect();
         self.round =
             Some(Round { deadline: cx.now + REPORT_TIMEOUT, requests: vec![request], awaited, reports });
         self.handle_timeout(cx, cluster);
@@ -247,10 +247,6 @@ fn details_of(
     } else {
         let silence = cx.transport.silence(cx.now, node, addr);
         details.silence_ms = silence.map(|time| time.as_millis().min(u32::MAX.into()) as u64);
-    }
-    if cluster.profiles().is_outdated(node) && cx.transport.hears(cx.now, node) {
-        // Its report is ignored, but its profile tells the operator why.
-        details.condition = cluster.profiles().condition_of(cx.worker, node);
     }
     if let Some(report) = reports.get(&node) {
         details.footprint = report.footprint;

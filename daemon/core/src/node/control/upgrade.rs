@@ -1,7 +1,7 @@
 //! Asks the coordinator to raise the feature level, when that needs no operator (docs/reference/protocol.md#feature-levels).
 //!
-//! Every node asks for [`Level::OLDEST`], since the coordinator may still run the previous release, which does not raise
-//! the level by itself. Only the coordinator asks for a later level.
+//! Every node asks for [`Level::OLDEST`], since the coordinator may still run the previous release, which waits a
+//! day for that level, or is told not to raise it. Only the coordinator asks for a later level.
 
 use std::time::Duration;
 
@@ -51,8 +51,7 @@ impl Upgrade {
         if self.known.replace(current).is_some_and(|old| !old.includes(current)) {
             info!(self.log, "feature level raised"; "level" => current.number());
         }
-        // A node with a lower level stands in for the previous release in a test.
-        if current.may_hide_keys() || cluster.config().feature_level != Level::LATEST {
+        if current.may_hide_keys() || !cluster.config().raises_level {
             return None;
         }
         let level = if current.is_served() { self.level_due(cx, cluster)? } else { Level::OLDEST };

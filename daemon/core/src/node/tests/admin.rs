@@ -23,7 +23,7 @@ impl NodeSim {
             network: NetworkId::of_cluster(haystack_wire::ids::DEFAULT_CLUSTER_NAME),
             keys: KeyRing::empty(),
             accepts: false,
-            limits: link::Limits::default(),
+            limits: link::Limits { levels: Some(Level::LATEST.window()), ..link::Limits::default() },
         };
         let mut admin = Endpoint::new(config, self.now, Rng::from_u64(self.now.as_nanos()));
         admin.connect(self.now, addr(at));

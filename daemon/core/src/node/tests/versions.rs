@@ -42,9 +42,10 @@ fn newer_release_joins_and_its_unknown_messages_are_dropped_and_counted() {
     );
 }
 
-/// Makes a node stand in for 0.4.0, which lacks a feature bit, or for 0.5.0, which only lacks the oldest level.
+/// Makes a node stand in for a release that lacks a feature bit, or only the oldest level.
 fn outdated(mut config: Config, lacks_bit: bool) -> Config {
     config.links.features = FEATURES >> u32::from(lacks_bit);
+    config.links.levels = (!lacks_bit).then(|| Level::OLDEST.previous().window());
     Config { feature_level: Level::OLDEST.previous(), ..config }
 }
 
@@ -64,8 +65,7 @@ fn a_daemon_older_than_the_previous_release_is_not_admitted_at_any_level() {
         sim.pass(Duration::from_secs(15));
         assert!(sim.node(0).map().is_some());
         assert_eq!((sim.state_of(sim.node(old).id()), sim.node(old).groups().count()), (None, 0));
-        assert_eq!(sim.node(0).endpoint().stats().release_mismatch > 0, lacks_bit);
-        assert_eq!(sim.node(0).control.cluster().profiles().is_outdated(sim.node(old).id()), !lacks_bit);
+        assert!(sim.node(0).endpoint().stats().release_mismatch > 0);
     }
 }
 

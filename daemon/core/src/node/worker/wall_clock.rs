@@ -11,7 +11,6 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::history::{TIMED_MIN, position_at};
 use haystack_wire::ids::{GroupId, NodeId};
-use haystack_wire::level::Feature;
 use haystack_wire::message::directory::{NodeRecord, NodeState};
 use haystack_wire::message::health::Probe;
 use haystack_wire::sorted::SortedMap;
@@ -204,7 +203,7 @@ impl Worker {
     /// Tells a leader the dates if it cannot wait for the next review.
     #[inline]
     pub(super) fn supply_dates(&mut self, now: Instant, id: GroupId) {
-        let may_log = self.mode.level.has(Feature::ClockOrigin) && self.wall_clock.own.is_some();
+        let may_log = self.wall_clock.own.is_some();
         if self.group(id).is_some_and(|group| group.awaits_dates() || may_log && group.lacks_dates()) {
             self.set_dates(now, id, self.dates_of_heard(now));
             // A leader that still waits must look again soon.
@@ -233,9 +232,6 @@ impl Worker {
 
     fn set_dates(&mut self, now: Instant, id: GroupId, heard: Dates) {
         let Some(group) = self.groups.get_mut(&id).filter(|group| group.store().is_some()) else { return };
-        if !self.mode.level.has(Feature::ClockOrigin) && !group.has_origin() {
-            return;
-        }
         let voters = self.wall_clock.dates_of_voters(now, self.me, group.replicas());
         mutate!(self.config, OtherClocksIgnored => let heard = voters);
         // The other nodes must agree too, so that one wrong clock does not rule a group with a single voter.

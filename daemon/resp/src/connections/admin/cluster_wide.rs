@@ -12,7 +12,6 @@ use haystack_commands::protocol::{
 };
 use haystack_commands::table::Local;
 use haystack_wire::Instant;
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::inspection::{RedisCommand, Share, SlowCommand};
 
 use super::settings::{Setting, config};
@@ -104,15 +103,6 @@ impl Task {
             Self::KillAddress(_) | Self::Unblock(..) => count == 0,
             Self::ResetEntries | Self::Configure(_) => true,
         }
-    }
-
-    /// Refuses a task that some daemon might not understand.
-    fn check_level(&self, level: Level) -> Result<(), Reply> {
-        let (Self::List(filters) | Self::Kill { filters, .. }) = self else { return Ok(()) };
-        if filters.iter().any(|it| matches!(it, Filter::Age(_))) && !level.has(Feature::AgeFilter) {
-            return Err(Limit::Subcommand.error("ERR MAXAGE works once the cluster's upgrade is finalized"));
-        }
-        Ok(())
     }
 
     fn parse_kill(arguments: &[Bytes]) -> Result<Self, Reply> {
@@ -319,32 +309,13 @@ pub(crate) fn survey_for(
     let is_wider =
         |command: &RedisCommand| has_others() && !has_address(shared.now, &shared.clients, command);
     let command = cluster_command(session, words)?.filter(is_wider);
-    if command.is_some()
-        && let Some(task) = Task::parse(words)?
-    {
-        task.check_level(*shared.backend.level.read())?;
+    if command.is_some() {
+        // The other daemons get only a valid command.
+        Task::parse(words)?;
     }
     if command.is_some() && local == Local::Config {
         // Nothing changes elsewhere unless all pairs are valid.
         config(session, shared, words)?;
     }
     Ok(command)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_filter_by_age_waits_for_the_upgrade() {
-        let works = |line: &'static str, level| {
-            let words = Vec::from_iter(line.split(' ').map(Bytes::from));
-            Task::parse(&words).unwrap().unwrap().check_level(level).is_ok()
-        };
-        let before = Feature::AgeFilter.level().previous();
-        for line in ["client kill type normal maxage 1", "client list maxage 1"] {
-            assert!(works(line, Level::LATEST) && !works(line, before), "{line}");
-        }
-        assert!(works("client kill type normal", before));
-    }
 }

@@ -6,7 +6,6 @@ use haystack_commands::glob;
 use haystack_commands::limits::{PATTERN_BYTES_MAX, SPARSE_COUNTER_BYTES_MAX};
 use haystack_commands::protocol::{Limit, OK, Reply, SYNTAX, lowercase, unknown_subcommand, wrong_arity};
 use haystack_wire::database::Database;
-use haystack_wire::level::{Feature, Level};
 
 use super::info::reset_info;
 use super::latency::{LATENCY_TRACKING, tracks_latency};
@@ -71,16 +70,6 @@ impl Setting {
                 number(0, IdleSetting::SECONDS_MAX.into()).map(|seconds| Self::Idle(setting, seconds as u32))
             }
         })
-    }
-
-    /// Refuses a change that some daemon might not make.
-    fn check_level(self, level: Level) -> Result<Self, Reply> {
-        match self {
-            Self::Idle(setting, _) if !level.has(Feature::IdleSettings) => Err(Limit::Subcommand.error(
-                format!("ERR {} can be changed once the cluster's upgrade is finalized", setting.name()),
-            )),
-            _ => Ok(self),
-        }
     }
 
     pub(super) fn apply(self, pool: &Pool) {
@@ -163,7 +152,7 @@ pub(crate) fn config(session: &Session, shared: &Shared, words: &[Bytes]) -> Res
                     if let Some(setting) = Setting::parse(&name, value) {
                         // These can erase the slow log entries, or close the connections, of all users.
                         user.check_right(user.reads_all(), "config|set")?;
-                        of_daemon.push(setting?.check_level(*shared.backend.level.read())?);
+                        of_daemon.push(setting?);
                     } else if name == LATENCY_TRACKING.as_bytes() {
                         let is_on =
                             ["no", "yes"].iter().position(|it| value.eq_ignore_ascii_case(it.as_bytes()));
@@ -192,18 +181,5 @@ pub(crate) fn config(session: &Session, shared: &Shared, words: &[Bytes]) -> Res
         (b"get", _) => Err(wrong_arity("config|get")),
         (b"set", _) => Err(wrong_arity("config|set")),
         _ => Err(unknown_subcommand(words, "GET, RESETSTAT or SET")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_setting_that_older_daemons_lack_is_refused_during_an_upgrade() {
-        let is_accepted =
-            |name: &[u8], level| Setting::parse(name, b"7").unwrap().unwrap().check_level(level).is_ok();
-        assert!(is_accepted(b"timeout", Level::LATEST) && is_accepted(b"slowlog-max-len", Level::OLDEST));
-        assert!(!is_accepted(b"timeout", Level::OLDEST) && !is_accepted(b"tcp-keepalive", Level::OLDEST));
     }
 }

@@ -12,7 +12,7 @@ use haystack_commands::table::{Command, Kind, Local};
 
 use crate::connections::admin::counts_functions;
 use crate::connections::connection::{Awaited, Connection, Lookup};
-use crate::connections::functions::{Change, Load, Purpose, check_level, is_call, list};
+use crate::connections::functions::{Change, Load, Purpose, is_call, list};
 use crate::connections::pipeline::Request;
 use crate::connections::scripts::new_call;
 use crate::connections::shared::Shared;
@@ -64,9 +64,6 @@ impl Connection {
             _ if self.view_functions(shared, command, words) => return false,
             _ => Purpose::Use,
         };
-        if check_level(&shared.backend).is_err() {
-            return false;
-        }
         let request = Request::resumed(words.to_vec(), position);
         match purpose {
             Purpose::Use => self.begin(shared, Work::Libraries(request), position),
@@ -126,11 +123,9 @@ impl Connection {
         let subcommand = String::from_utf8_lossy(&words[1]).to_lowercase();
         user.check_right(user.rights.write, &format!("function|{subcommand}"))?;
         let owner = owner(&user.name, user).to_owned();
-        let change = match (functions::Request::parse(words)?, check_level(&shared.backend)) {
-            // Below the level, this finds no library, unless the daemon has yet to learn that the level has risen.
-            (functions::Request::Flush, _) => Change::Flush,
-            (_, Err(error)) => return Err(error),
-            (functions::Request::Load { name, source, replaces }, _) => {
+        let change = match functions::Request::parse(words)? {
+            functions::Request::Flush => Change::Flush,
+            functions::Request::Load { name, source, replaces } => {
                 let context = shared.context(&self.session);
                 let mut call = new_call(&self.session, context, Hash::of(&source), source.clone())?;
                 call.action = Action::ListFunctions;
@@ -139,7 +134,7 @@ impl Connection {
                 let form = Form::Library(Box::new(Load { name, source, replaces }), owner);
                 return Ok(Work::Unit(self.unit(vec![Step::Script(call)]), form));
             }
-            (functions::Request::Delete(name), _) => Change::Delete(name),
+            functions::Request::Delete(name) => Change::Delete(name),
             _ => unreachable!("the other subcommands change nothing"),
         };
         self.session.record_command(words);

@@ -372,7 +372,7 @@ impl Connection {
                     && !matches!(failure, Failure::Uncertain(_))
                     && !self.run.is_empty() =>
             {
-                self.run.divide(count, matches!(failure, Failure::Unavailable(_)))
+                self.run.divide(count, matches!(failure, Failure::Unavailable(_) | Failure::LevelTooLow))
             }
             // The refusal of a merged unit may not apply to any one of its commands, so it must not be logged as theirs.
             (Form::Run(count), Err(Failure::Refused(_)))

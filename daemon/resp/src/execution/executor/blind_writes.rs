@@ -71,8 +71,6 @@ impl Executor {
                 );
                 self.retry(backend, unit.for_txn())
             }
-            // An optimistic transaction's commit needs a lower feature level.
-            Err(failure) if failure.is_level_too_low() => self.retry(backend, unit.for_txn()),
             Ok(_) => self.finish(backend, unit, Err(Failure::Uncertain(None))),
             Err(failure) => self.fail(backend, unit, failure),
         }

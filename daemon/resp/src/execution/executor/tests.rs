@@ -178,23 +178,23 @@ fn running_batches_hold_back_their_queue_until_one_ends_or_fails() {
 fn a_unit_runs_again_until_its_leader_knows_the_feature_level() {
     let (executor, backend) = &mut start(Limits::SMALL);
     executor.submit(backend, unit("INCR n"));
-    executor.handle_direct(backend, OWNER, Err(Failure::level_too_low()));
+    executor.handle_direct(backend, OWNER, Err(Failure::LevelTooLow));
     expect(executor, "Direct");
     executor.handle_direct(backend, OWNER, executed(vec![OpResult::Number(1)]));
     expect(executor, "Ok(Replies([Integer(1)]))");
 
     executor.submit(backend, unit("HSETNX k a 1"));
-    executor.handle_txn(backend, (1, 0), Err(Failure::level_too_low()));
+    executor.handle_txn(backend, (1, 0), Err(Failure::LevelTooLow));
     executor.handle_txn(backend, (2, 0), absent(1));
-    executor.handle_txn(backend, (2, 0), Err(Failure::level_too_low()));
+    executor.handle_txn(backend, (2, 0), Err(Failure::LevelTooLow));
     executor.handle_txn(backend, (3, 0), absent(1));
     executor.handle_txn(backend, (3, 0), executed(Vec::new()));
     expect(executor, "Ok(Replies([Integer(1)]))");
 
     executor.forward(backend, unit("HSETNX k a 1"), false);
-    executor.handle_report(backend, OWNER, Err(Failure::level_too_low()));
+    executor.handle_report(backend, OWNER, Err(Failure::LevelTooLow));
     expect(executor, "InTxn");
     backend.now = NOW + TIMEOUT;
-    executor.handle_txn(backend, (4, 0), Err(Failure::level_too_low()));
-    expect(executor, "Err(Unavailable(");
+    executor.handle_txn(backend, (4, 0), Err(Failure::LevelTooLow));
+    expect(executor, "Err(LevelTooLow)");
 }

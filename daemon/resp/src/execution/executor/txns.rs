@@ -270,7 +270,7 @@ impl Executor {
         let mut results = results.into_iter();
         // Running each unit alone would deepen an overload. It is needed only to isolate those that cannot succeed.
         let stays_shared = match &failure {
-            Some(Failure::Unavailable(_)) => !backend.health.has_recent_failure(now),
+            Some(Failure::Unavailable(_) | Failure::LevelTooLow) => !backend.health.has_recent_failure(now),
             Some(Failure::Refused(error)) => matches!(error.limit, Limit::DataSize | Limit::Keys),
             _ => false,
         };

@@ -7,7 +7,6 @@ use haystack_commands::limits::{Limits, Policy};
 use haystack_commands::protocol::Limit;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::level::Feature;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{Action, Op, Response, Test, Transaction};
 use haystack_wire::message::patch::PATCHED_BYTES_MAX;
@@ -120,8 +119,7 @@ impl Txn {
             None => return self.take_latch(cx),
         };
         let absences = self.absences();
-        let may_unlock = cx.backend.level.read().has(Feature::UnlockedKeys);
-        let unlocked = if may_unlock { self.take_unlocked(&mut transaction, &absences) } else { Vec::new() };
+        let unlocked = self.take_unlocked(&mut transaction, &absences);
         let commit = LargeCommit { transaction, cuts, absences, unlocked, is_draining, latch };
         let request = Request::Large(Box::new(commit));
         cx.backend.submit(Owner::Part(Reader::Txn(self.id), 0), request, self.deadline);

@@ -41,7 +41,7 @@ impl Txn {
         if self.policy().reserves_memory && self.evaluation.buffer.meter.is_void() {
             return self.restart_with_more();
         }
-        if self.needs_decided_predecessors(cx) {
+        if self.needs_decided_predecessors() {
             return self.await_predecessors(cx);
         }
         if !self.evaluation.buffer.misses.is_empty() {

@@ -111,9 +111,9 @@ impl Txn {
 
     /// Whether the finished pass needs something that exists only once the predecessors are applied: their versions as
     /// fencing tokens, or their keys in a listing.
-    pub(super) fn needs_decided_predecessors(&self, cx: &Context<'_>) -> bool {
+    pub(super) fn needs_decided_predecessors(&self) -> bool {
         let buffer = &self.evaluation.buffer;
-        let lists = !buffer.misses.listings.is_empty() && !mutated!(cx.backend, PipeliningListsEarly);
+        let lists = !buffer.misses.listings.is_empty();
         let is_stuck = !buffer.misses.is_empty() && self.attempt.passes >= PASSES_AHEAD_MAX;
         self.attempt.link.has_placeholders && buffer.lacks_token
             || self.attempt.link.has_predecessors() && (lists || is_stuck)

@@ -1,8 +1,6 @@
 //! Reads the listings that an optimistic transaction's pass has missed, one request at a time.
 //!
-//! A latch on [scopes](super::scopes) keeps the listings valid. Below the feature level of scopes, nothing does. After
-//! a conflict the transaction then keeps its listings, since new ones could bring keys that its latch does not cover,
-//! and conflict again. It repeats them only if a declared key has changed.
+//! A latch on [scopes](super::scopes) keeps the listings valid.
 
 use std::collections::BTreeSet;
 

@@ -32,7 +32,6 @@ use haystack_commands::protocol::Limit;
 use haystack_instrument::mutate;
 use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::caches::Scope;
 use haystack_wire::message::data::{Action, Condition, Op, Pattern, Response, Wanted};
@@ -250,9 +249,7 @@ impl Txn {
         if listings.iter().all(|listing| listing.idle_name().is_some()) {
             return Ok(false);
         }
-        // Below this level, a leader may not know of scopes.
-        if !cx.backend.level.read().has(Feature::Scopes) || self.units[0].bulk().is_some_and(|it| it.is_walk)
-        {
+        if self.units[0].bulk().is_some_and(|it| it.is_walk) {
             return Ok(false);
         }
         if !self.policy().renews_latches {

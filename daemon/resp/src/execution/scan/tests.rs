@@ -186,9 +186,9 @@ fn walk_across_splits(goal: Goal, keys: &[Bytes], split_after: usize) -> Walk {
             let slots = map(requests.get()).partition_of(slot).unwrap().slots();
             census(slots, keys_in(slots).count())
         }
-        Request::Query(Query::List { slots, prefix, after, .. }) => {
-            page(keys_in(slots).filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 1)
-        }
+        Request::Query(
+            Query::List { slots, prefix, after, .. } | Query::ListFlushable { slots, prefix, after, .. },
+        ) => page(keys_in(slots).filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 1),
         other => panic!("{other:?}"),
     })
 }
@@ -211,14 +211,14 @@ fn walk_in_pages(walk: Walk, keys: &mut BTreeSet<Bytes>) -> (Walk, usize) {
     let answer = |request| {
         requests += 1;
         match request {
-            Request::Query(Query::List { prefix, after, .. }) => {
-                page(keys.iter().filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 2)
-            }
+            Request::Query(
+                Query::List { prefix, after, .. } | Query::ListFlushable { prefix, after, .. },
+            ) => page(keys.iter().filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 2),
             Request::Commit(deletes) => {
                 keys.retain(|key| deletes.transaction.then.iter().all(|op| op.key != key));
                 Ok(Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(Vec::new()) })
             }
-            _ => Err(Failure::level_too_low()),
+            _ => Err(Failure::LevelTooLow),
         }
     };
     (run(walk, |_| map(), answer), requests)
@@ -258,7 +258,7 @@ fn a_walk_repeats_a_query_for_a_limited_time_until_the_leader_knows_the_feature_
             if requests > refusals {
                 census(map().partitions[0].slots(), 7)
             } else {
-                Err(Failure::level_too_low())
+                Err(Failure::LevelTooLow)
             }
         };
         assert_eq!(drive(task, |_| map(), answer).ok(), expected);

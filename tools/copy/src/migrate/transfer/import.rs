@@ -197,7 +197,7 @@ impl Transfer<'_> {
         kept: &mut Vec<Bytes>,
     ) -> Result<(), Failure> {
         let mut stored = Stored { problems, ..Stored::default() };
-        self.spare_locks(&records)?;
+        self.spare_locks(&records);
         let result = self.store(reader, &records, &mut stored);
         self.report.kept += stored.kept.len() as u64;
         kept.extend(stored.kept.iter().map(name_of));
@@ -232,7 +232,6 @@ impl Transfer<'_> {
                 Outcome::Oversized(error) => {
                     stored.problems.push((key, Cause::TooLarge.with(error.to_string())))
                 }
-                Outcome::LacksFieldExpiry => stored.problems.push((key, Cause::FieldExpiry.into())),
                 Outcome::Failed(error) => stop = stop.or(Some(error)),
                 Outcome::Unknown(_, error) => stop = Some(error),
             }

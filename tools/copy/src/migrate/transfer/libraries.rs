@@ -121,10 +121,6 @@ impl Transfer<'_> {
         if listed.is_empty() && self.libraries.is_empty() {
             return Ok(());
         }
-        if functions::are_unavailable(self.context) {
-            self.lose_libraries("the function libraries", "run `haystackctl upgrade finalize` first");
-            return Ok(());
-        }
         let mut refused = BTreeMap::new();
         functions::change(&mut self.connection, self.context, |registry| {
             let before = registry.clone();
@@ -140,7 +136,7 @@ impl Transfer<'_> {
 
     /// Loads the shared libraries into each of the destination's primaries.
     pub(super) fn export_libraries(&mut self, remote: &Remote) -> Result<(), Failure> {
-        if functions::are_unavailable(self.context) || functions::is_confined(&mut self.connection) {
+        if functions::is_confined(&mut self.connection) {
             return Ok(());
         }
         let (shared, _) = functions::read(&mut self.connection, self.context)?;

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::Test;
 
 use super::Transfer;
@@ -29,19 +28,10 @@ impl Transfer<'_> {
     }
 
     /// Makes the writer keep any lock that one of these records would replace.
-    pub(super) fn spare_locks(&mut self, records: &[Record]) -> Result<(), Failure> {
-        if self.mode == Mode::Keep {
-            return Ok(());
+    pub(super) fn spare_locks(&mut self, records: &[Record]) {
+        if self.mode != Mode::Keep {
+            self.writer.conditions =
+                records.iter().map(|record| (record.key.clone(), Test::Flushable)).collect();
         }
-        let keys = Vec::from_iter(records.iter().map(|record| record.key.clone()));
-        let can_test = self.context.requirement.level().is_some_and(|level| level.has(Feature::SparedLocks));
-        self.writer.conditions = if can_test {
-            keys.into_iter().map(|key| (key, Test::Flushable)).collect()
-        } else {
-            let found = self.find_locks(&keys)?;
-            let locks = keys.into_iter().zip(found).filter(|(_, is_lock)| *is_lock == Some(true));
-            locks.map(|(key, _)| (key, Test::Absent)).collect()
-        };
-        Ok(())
     }
 }

@@ -16,9 +16,9 @@ use super::{mandate, site, statements};
 use crate::failure::Failure;
 use crate::instances::{self, Config};
 
-/// The version in which a config without `durable` means memory mode. It is still written if all configs have that key.
+/// The version in which a config without `durable` means memory mode. It is only read.
 const VERSION_1: u32 = 1;
-/// The version in which such a config is durable. Release 0.6.0 refuses it, instead of running that config in memory mode.
+/// The version in which such a config is durable.
 const VERSION_2: u32 = 2;
 const ABOUT: &str =
     "Secret: the keys of a stormy-haystack cluster. Set up a host with `haystackctl install FILE`.";
@@ -162,7 +162,7 @@ impl Bundle {
             self.0.clone().into_iter().partition(|(name, _)| EXTRA_FILES.contains(&name.as_str()));
         let stored = Stored {
             about: ABOUT.to_owned(),
-            version: if self.configs().any(|(_, text)| omits_mode(text)) { VERSION_2 } else { VERSION_1 },
+            version: VERSION_2,
             checksum: checksum(&files),
             files,
             extra_checksum: checksum(&extra_files),

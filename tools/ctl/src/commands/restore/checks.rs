@@ -9,13 +9,12 @@ use haystack_wire::codec::VARINT_MAX;
 use haystack_wire::layout::hash;
 use haystack_wire::layout::part::Part;
 use haystack_wire::layout::size::{Size, estimate};
-use haystack_wire::level::Feature;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::rows::{Head, Index, ROW_BYTES_MAX, Type};
 use haystack_wire::slot::{SLOTS, slot_of};
 
-use crate::commands::status::{Levels, View, counter};
+use crate::commands::status::{View, counter};
 use crate::{output, units};
 
 /// The memory that a write takes until its reply is acknowledged.
@@ -173,19 +172,6 @@ impl Sizes {
             .then(|| (u128::from(free) * u128::from(all.packed) / u128::from(all.size.bytes)) as u64)
     }
 
-    /// Returns the reason if the daemon that sent `status` is at a feature level that cannot hold the backup.
-    pub(super) fn missing_feature(&self, status: &Status) -> Option<String> {
-        let level = Levels::current(status);
-        (self.has_deadlines && !level.has(Feature::FieldExpiry)).then(|| {
-            format!(
-                "it has deadlines of hash fields, which need feature level {}, and {} is at {level}. Run `haystackctl \
-                 upgrade finalize`",
-                Feature::FieldExpiry.level(),
-                status.name
-            )
-        })
-    }
-
     /// Returns the reason if the daemon that sent `status` would refuse the longest value.
     pub(super) fn oversized_value(&self, status: &Status) -> Option<String> {
         let name = &status.name;
@@ -291,17 +277,9 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_need_their_feature_level_and_may_empty_a_hash() {
+    fn deadlines_may_empty_a_hash() {
         let mut sizes = Sizes::new();
-        let missing = |sizes: &Sizes, level: u64| {
-            let counters = vec![("cluster.feature_level".into(), level)];
-            sizes.missing_feature(&Status { counters, ..status_of(1) }).unwrap_or_default()
-        };
-        assert_eq!(missing(&sizes, 8), "");
         sizes.has_deadlines = true;
-        assert!(missing(&sizes, 8).contains("n1 is at 8. Run `haystackctl upgrade finalize`"));
-        assert_eq!(missing(&sizes, 9), "");
-
         for (elements, expiring) in [(json!([["a", ""], ["b", ""]]), 0), (json!([["a", ""]]), 1)] {
             let line = json!({ "key": "h", "type": "hash", "elements": elements, "deadlines": [["a", 7]] });
             sizes.add(&haystack_copy::lines::parse_json(line.to_string().as_bytes()).unwrap());

@@ -85,9 +85,6 @@ impl<'a> Target<'a> {
             if let Some(behind) = statuses.iter().find(|status| !Levels::current(status).is_served()) {
                 return Ok(Some(format!("{} has not learned of the feature level", behind.name)));
             }
-            if let Some(reason) = statuses.iter().find_map(|status| sizes.missing_feature(status)) {
-                return Err(refused(&reason));
-            }
             splits = Splits::needed(sizes, view, &statuses).filter(|_| may_split && !resumed);
             let misfit = |status| match splits {
                 Some(Splits { spreads: true, .. }) => sizes.oversized_value(status),

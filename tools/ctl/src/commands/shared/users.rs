@@ -1,33 +1,16 @@
 //! Finds and replaces a user in a daemon's configuration.
 
-use haystack_client::ClientError;
-use haystack_wire::level::Feature;
 use haystack_wire::message::shared::{Change, Reading, User, UserEntry};
-
-use crate::commands::ask::refused;
-use crate::context::Context;
-use crate::failure::Failure;
 
 pub(crate) fn in_effect<'a>(reading: &'a Reading, name: &str) -> Option<&'a User> {
     reading.shared.users_over(local_users(reading)).into_iter().find(|user| user.name == name)
 }
 
 /// The change that sets a user, or with `None` leaves it to the hosts' files.
-pub(crate) fn change_to(
-    user: Option<User>,
-    name: &str,
-    reading: &Reading,
-    context: &Context,
-) -> Result<Change, Failure> {
-    // A daemon of the previous release would drop such a change without an answer.
-    if user.as_ref().is_some_and(User::needs_grants)
-        && context.requirement.level().is_some_and(|level| !level.has(Feature::Grants))
-    {
-        return Err(refused(&ClientError::FeatureLevel.to_string()));
-    }
+pub(crate) fn change_to(user: Option<User>, name: &str, reading: &Reading) -> Change {
     let replaces = local_users(reading).iter().find(|user| user.name == name).map(User::fingerprint);
     let new = user.map(|user| UserEntry { user, replaces });
-    Ok(Change::User { name: name.to_owned(), expected: reading.shared.entry(name).cloned(), new })
+    Change::User { name: name.to_owned(), expected: reading.shared.entry(name).cloned(), new }
 }
 
 pub(crate) fn existing(name: &str, user: Option<&User>) -> Result<User, String> {

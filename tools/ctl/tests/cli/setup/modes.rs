@@ -19,12 +19,12 @@ fn installed(hosts: &Hosts) -> (Option<u64>, Option<bool>) {
 }
 
 #[test]
-fn only_a_bundle_that_relies_on_the_default_mode_is_unreadable_for_the_previous_release() {
+fn a_bundle_keeps_the_mode_of_its_config() {
     for (flag, added, expected) in [
         ("", "", (Some(2), None)),
-        ("", "durable = true\n", (Some(1), Some(true))),
-        (" --in-memory", "", (Some(1), Some(false))),
-        (" --in-memory", "durable = true\n", (Some(1), Some(true))),
+        ("", "durable = true\n", (Some(2), Some(true))),
+        (" --in-memory", "", (Some(2), Some(false))),
+        (" --in-memory", "durable = true\n", (Some(2), Some(true))),
     ] {
         let hosts = Hosts::new();
         hosts.succeeds(&format!("init --redis 127.0.0.1 --dir a{flag}"));

@@ -61,8 +61,6 @@ pub(super) struct Buffer {
     pub(super) is_failing: bool,
     /// Whether an answer had an empty value, which may stand for a collection. The next request repeats it with types.
     pub(super) lacks_types: bool,
-    /// Whether the leader has just refused `WatchWhole`. The next request is a plain one.
-    pub(super) has_old_leader: bool,
     /// Buffered events, ordered by log entry and then by slot. A split preserves this order.
     events: VecDeque<(Slot, Event, Option<Type>)>,
     /// The position after `events`.
@@ -79,7 +77,6 @@ impl Buffer {
             is_answered: false,
             is_failing: false,
             lacks_types: false,
-            has_old_leader: false,
             events: VecDeque::new(),
             next: position.index,
             page: None,

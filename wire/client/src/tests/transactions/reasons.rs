@@ -1,8 +1,7 @@
-//! Writes that a leader declines, and the replies of 0.6.0, which gives no reasons.
+//! Writes that a leader declines.
 
 use std::assert_matches;
 
-use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::blind_write::{BlindWrite, Elements};
 use haystack_wire::message::client::{Decline, Expect};
 use haystack_wire::message::download::LONG_VALUE;
@@ -12,25 +11,6 @@ use super::*;
 
 fn blind_write() -> Request {
     Request::Add(BlindWrite::new(key(0), Elements::Members(vec!["m".into()])))
-}
-
-#[test]
-fn a_refusal_without_a_reason_gets_the_one_that_its_request_allows() {
-    let unacked = |commit: &mut Commit| commit.options.no_unacked = KeyFilter::ALL;
-    let guard = |commit: &mut Commit| commit.absences = [(key(0), LogIndex(1))].into();
-    for (request, refusal) in [
-        (increment(&[0]), Refusal::Forbidden),
-        (blind_write(), Refusal::Declined(Decline::BlindWrite)),
-        (merged(increment(&[0])), Refusal::Declined(Decline::Watched)),
-        (merged(increment(&[0, 7])), Refusal::Declined(Decline::Watched)),
-        (changed(merged(increment(&[0])), unacked), Refusal::Declined(Decline::Unacked)),
-        (changed(merged(increment(&[0])), guard), Refusal::Declined(Decline::Guard)),
-    ] {
-        let mut sim = ClientSim::ready(2);
-        sim.daemons[0].script = [Act::Serve].into();
-        sim.daemons[0].default_act = Act::Refuse(Refusal::Forbidden);
-        assert_eq!(sim.request(request, 1000), Err(Error::Refused(refusal)));
-    }
 }
 
 #[test]

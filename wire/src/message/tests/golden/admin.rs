@@ -97,7 +97,7 @@ pub(super) fn status() -> Status {
     Status {
         node: A,
         name: "n1".to_owned(),
-        version: "0.1.0".to_owned(),
+        version: "0.7.0".to_owned(),
         standing: Standing::Member,
         waits_for: "n2".to_owned(),
         cluster: Some(CLUSTER),
@@ -112,7 +112,7 @@ pub(super) fn status() -> Status {
     }
 }
 
-pub(super) const STATUS: &str = "aa*16 02 'n1' 05 '0.1.0' 02 02 'n2' 01 cc*16 00 01 03 01 412c 07 aa*16 01 04 'h1:1' \
+pub(super) const STATUS: &str = "aa*16 02 'n1' 05 '0.7.0' 02 02 'n2' 01 cc*16 00 01 03 01 412c 07 aa*16 01 04 'h1:1' \
     02 01 aa*16 02 'n1' 04 7f000001 1ce8 01 01 02 01 05 01 02 01 01 'z' 02 'h1' 40fa 0a \
     00 00 04 7f000001 1ce8 00 00 00 00 00 00 00 40fa 0a \
     01 05 01 0000 1fff 01 02 01 412c 07 aa*16 02 aa*16 01 05 01 02 01 00 bb*16 01 412c 07 aa*16 02 03 02 01 04 05 06 01 bb*16 00 \

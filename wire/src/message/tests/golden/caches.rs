@@ -47,22 +47,10 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
         next: Some(6),
     };
     let recency = |message, bytes: &str| (PeerMessage::Recency(Box::new(message)), bytes.to_owned());
-    let usage = CacheUsage {
-        rules: vec![RuleUsage { rule: "3=allkeys-lfu".parse().unwrap(), keys: 7, bytes: 8 }],
-        databases: vec![9],
-        evictable: 1,
-        hits: 2,
-        misses: 3,
-        evictions: 4,
-    };
     vec![
         (
             PeerMessage::Caches(Box::new(report)),
             "2b 01 01 01 02 01 02 03 01 03 04 01 04 05 01 05 06 01 07 07 01 06 00".to_owned(),
-        ),
-        (
-            PeerMessage::CacheUsage(Box::new(usage)),
-            "2c 01 06 01 03 00 03 07 08 02 02 01 09 03 01 01 04 01 02 05 01 03 06 01 04 00".to_owned(),
         ),
         (PeerMessage::Caches(Box::new(lists)), "2b 0a 03 02 09 08 0b 03 01 05 03 00".to_owned()),
         recency(RecencyMessage::Served(vec![(group, reads)]), "2d 01 01 05 01 01020304 09"),
@@ -89,4 +77,17 @@ fn figures_about_disks_match_golden_bytes() {
     )]);
     check(&[(CacheReport { trimmable: 5, ..CacheReport::default() }, "0c 01 05 00")]);
     check(&[(NodeDetails { disk_shortfall, ..NodeDetails::default() }, "0a 03 01 06 07 00")]);
+}
+
+#[test]
+fn cache_usage_matches_golden_bytes() {
+    let usage = CacheUsage {
+        rules: vec![RuleUsage { rule: "3=allkeys-lfu".parse().unwrap(), keys: 7, bytes: 8 }],
+        databases: vec![9],
+        evictable: 1,
+        hits: 2,
+        misses: 3,
+        evictions: 4,
+    };
+    check(&[(usage, "01 06 01 03 00 03 07 08 02 02 01 09 03 01 01 04 01 02 05 01 03 06 01 04 00")]);
 }

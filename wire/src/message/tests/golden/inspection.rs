@@ -53,14 +53,18 @@ pub(super) fn servers() -> [(ServerMessage, String); 5] {
     })
 }
 
-pub(super) fn peers() -> [(PeerMessage, String); 3] {
+pub(super) fn peers() -> [(PeerMessage, String); 2] {
     let (token, question, findings) = (ForwardToken(7), Question::Requests.into(), Findings::Absent.into());
-    let load =
-        RedisLoad { connections: 1, commands_per_minute: 2, errors_per_minute: 3, p50_us: 4, p99_us: 5 };
     [
         (PeerMessage::Inspect { token, id: 77, is_admin: true, question }, "20 00*7 07 404d 01 01"),
         (PeerMessage::Inspected { token, id: 77, findings }, "21 00*7 07 404d 01"),
-        (PeerMessage::RedisLoad(load), "22 01 02 03 04 05"),
     ]
     .map(|(message, bytes)| (message, bytes.to_owned()))
+}
+
+#[test]
+fn redis_load_matches_golden_bytes() {
+    let load =
+        RedisLoad { connections: 1, commands_per_minute: 2, errors_per_minute: 3, p50_us: 4, p99_us: 5 };
+    check(&[(load, "01 02 03 04 05")]);
 }

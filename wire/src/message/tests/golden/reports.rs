@@ -1,10 +1,10 @@
-//! Golden samples of a node's report, in both its forms.
+//! Golden samples of a node's report.
 
 use super::*;
-use crate::level::Level;
 use crate::message::ages::Ages;
 use crate::message::caches::CacheUsage;
 use crate::message::inspection::{KeyName, KeyRate, RedisLoad};
+use crate::message::memory::Footprint;
 use crate::message::report::NodeReport;
 use crate::message::splitting::Oversized;
 
@@ -26,19 +26,4 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
     let figures = "02 04 01 05 0002 03 06 01 01 00 00 00 00 04 04 01 01 02 01 05 05 01 03 01 06 00 06 01 06";
     let bytes = format!("2f 09 {replicas} {figures} 07 15 01 07 01 bb*16 09 01 08 06 01 02 61 3a 02 09 00");
     vec![(PeerMessage::NodeReport { mark: 9, report: Box::new(sample()) }, bytes)]
-}
-
-#[test]
-fn a_report_reaches_a_peer_of_either_level() {
-    let released = NodeReport { ages: Ages::default(), cross_partition: Vec::new(), ..sample() };
-    for (level, tags, expected) in
-        [(Level::LATEST, &[47][..], sample()), (Level::OLDEST, &[28, 34, 35, 44, 11], released)]
-    {
-        let messages = sample().into_messages(9, level);
-        assert_eq!(Vec::from_iter(messages.iter().map(|it| encode_whole(it)[0])), tags);
-        assert!(messages.iter().all(NodeReport::is_part));
-        let mut parts = NodeReport::default();
-        assert_eq!(messages.into_iter().find_map(|it| parts.add_part(it)), Some((9, expected)));
-        assert_eq!(parts, NodeReport::default());
-    }
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::level::Level;
 use crate::message::maintenance::ClusterMode;
 use crate::message::splitting::{
-    Distribution, LoadReport, Oversized, PartitionReport, SplitReason, SplitSetting, SplitSettings,
+    Distribution, LoadReport, PartitionReport, SplitReason, SplitSetting, SplitSettings,
 };
 
 /// Encodes as `01 01 404d`.
@@ -15,7 +15,7 @@ pub(super) fn clients() -> [(ClientMessage, String); 2] {
         .map(|(setting, bytes)| (ClientMessage::SetMode { id: 77, setting }, format!("06 404d {bytes}")))
 }
 
-pub(super) fn peers() -> [(PeerMessage, String); 4] {
+pub(super) fn peers() -> [(PeerMessage, String); 3] {
     let slots = SlotRange { first: Slot(1), last: Slot(4) };
     let distribution = Some(Distribution {
         record_bytes: 7,
@@ -35,7 +35,6 @@ pub(super) fn peers() -> [(PeerMessage, String); 4] {
             "1b 404d 03 01 4190",
         ),
         (PeerMessage::SetMode { mark: 77, setting: SplitSetting::PartitionSize(None) }, "1b 404d 02 00"),
-        (PeerMessage::Oversized(vec![Oversized { group: GROUP, slot: Slot(2) }]), "1c 01 05 0002"),
     ]
     .map(|(message, bytes)| (message, bytes.to_owned()))
 }

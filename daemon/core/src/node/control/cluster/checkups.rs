@@ -28,7 +28,6 @@ use haystack_wire::sorted::SortedMap;
 use slog::{Logger, info, warn};
 
 use super::membership::Membership;
-use super::profiles::Profiles;
 use crate::config::Config;
 use crate::membership::health::{Health, Neighbor};
 use crate::membership::terms;
@@ -106,12 +105,7 @@ impl Checkups {
         self.peers.insert(from, (now, checkup));
     }
 
-    pub(super) fn handle_timeout(
-        &mut self,
-        cx: &mut Context<'_>,
-        membership: &Membership,
-        profiles: &Profiles,
-    ) {
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>, membership: &Membership) {
         let now = cx.now;
         if self.health.poll_timeout().is_none_or(|at| at > now) {
             return;
@@ -141,12 +135,7 @@ impl Checkups {
                 let checkup = PeerMessage::Checkup(Box::new(Checkup {
                     sequence: is_probed.then_some(sequence),
                     vitals: self.health.vitals(now),
-                    findings: self
-                        .findings
-                        .iter()
-                        .copied()
-                        .filter(|it| it.concern.is_known_at(profiles.supported_by(node)))
-                        .collect(),
+                    findings: self.findings.clone(),
                     terms: self.terms.clone(),
                 }));
                 if is_probed {

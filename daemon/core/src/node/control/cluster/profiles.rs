@@ -8,7 +8,7 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::directory::{NODES_LIMIT, PartitionMap};
 use haystack_wire::message::maintenance::{ClusterMode, Condition, DiskState, Profile, SyncMark};
-use haystack_wire::sorted::{SortedMap, SortedSet};
+use haystack_wire::sorted::SortedMap;
 use haystack_wire::storage::{PeerFacts, Witness};
 
 use crate::node::control::Context;
@@ -34,8 +34,6 @@ pub(in crate::node) struct Profiles {
     epoch: Epoch,
     peers: SortedMap<NodeId, Peer>,
     marks: SortedMap<NodeId, SyncMark>,
-    /// The peers that support less than [`Level::OLDEST`]. Every delivery is checked against this.
-    outdated: SortedSet<NodeId>,
 }
 
 impl Profiles {
@@ -68,18 +66,12 @@ impl Profiles {
 
     pub(super) fn handle_link_down(&mut self, cx: &mut Context<'_>, node: NodeId) {
         self.peers.remove(&node);
-        self.outdated.remove(&node);
         cx.worker.set_peer_disk(node, DiskState::Healthy);
     }
 
     pub(super) fn handle_profile(&mut self, cx: &mut Context<'_>, from: NodeId, profile: Profile) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         let is_first = peer.received.replace(profile).is_none();
-        if profile.supported.includes(Level::OLDEST) {
-            self.outdated.remove(&from);
-        } else {
-            self.outdated.insert(from);
-        }
         cx.worker.set_peer_disk(from, profile.disk);
         if cx.worker.journal().is_some_and(Journal::is_closed) {
             return;
@@ -147,11 +139,6 @@ impl Profiles {
     /// it supports [`Level::OLDEST`].
     pub(in crate::node) fn supported_by(&self, node: NodeId) -> Level {
         self.reported_by(node).unwrap_or(Level::OLDEST)
-    }
-
-    /// Whether a linked peer's release is older than the previous one, so that it takes no part in the cluster.
-    pub(in crate::node) fn is_outdated(&self, node: NodeId) -> bool {
-        self.outdated.contains(&node)
     }
 
     /// The condition of this node, or of a linked peer. A peer is assumed healthy until its profile arrives.

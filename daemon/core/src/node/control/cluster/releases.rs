@@ -3,7 +3,6 @@
 //! | Program | Known by | Effect |
 //! |---|---|---|
 //! | Lacks a feature bit, or has no feature level in common with this node | Its handshake | It gets no link |
-//! | A daemon that supports less than [`Level::OLDEST`] | Its profile | All but its profile and its gossip is ignored |
 //! | A daemon that supports less than the cluster's level | Its profile | The coordinator does not admit it |
 
 use std::collections::BTreeMap;
@@ -11,8 +10,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::ids::NodeId;
-use haystack_wire::level::Level;
 use haystack_wire::link::{Age, Incompatible};
 use slog::warn;
 
@@ -59,14 +56,8 @@ impl Warnings {
 
 impl Cluster {
     /// Whether a node may gossip, but its release keeps it from all other work with this one.
-    pub(in crate::node) fn is_shut_out(
-        &self,
-        now: Instant,
-        transport: &Transport,
-        node: NodeId,
-        addr: SocketAddr,
-    ) -> bool {
-        self.profiles.is_outdated(node) || transport.endpoint().incompatible(now).any(|it| it.addr == addr)
+    pub(in crate::node) fn is_shut_out(now: Instant, transport: &Transport, addr: SocketAddr) -> bool {
+        transport.endpoint().incompatible(now).any(|it| it.addr == addr)
     }
 
     pub(super) fn warn_of_releases(&mut self, cx: &Context<'_>) {
@@ -79,7 +70,7 @@ impl Cluster {
             }
             obstacles.extend(is_daemon.then_some((addr, age)));
         }
-        let needed = cx.worker.mode().level.max(Level::OLDEST);
+        let needed = cx.worker.mode().level;
         let heard = cx.transport.peers().filter(|(_, node)| cx.transport.hears(cx.now, *node));
         let peers = heard.filter_map(|(_, node)| Some((node, cx.transport.path_to(node)?.addr)));
         for (node, addr) in peers.chain([(self.me(), self.config.advertise)]) {
@@ -91,10 +82,6 @@ impl Cluster {
                     "peer" => self.name_of(node), "address" => %addr, "supported_level" => supported.number(),
                     "needed_level" => needed.number(), "remedy" => remedy(Age::TooOld, true, is_skipping));
             }
-            // Without a map, a status may have no row for that node.
-            obstacles.extend(
-                (self.map.is_none() && self.profiles.is_outdated(node)).then_some((addr, Age::TooOld)),
-            );
         }
         self.release_warnings.obstacle =
             obstacles.into_iter().min_by_key(|(addr, _)| *addr).map(|(addr, age)| {

@@ -11,7 +11,6 @@
 use std::collections::BTreeSet;
 
 use haystack_wire::ids::{GroupId, HistoryId, NodeId};
-use haystack_wire::level::Feature;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::directory::{NodeInfo, NodeState, PartitionMap};
 use haystack_wire::message::sites::{Recoveries, SiteMessage};
@@ -71,8 +70,7 @@ impl Cluster {
     /// Decides from the stored map whether the node is in doubt. Must run before any datagram is sent or handled.
     pub(super) fn begin_doubt(&mut self, cx: &mut Context<'_>) {
         self.is_fresh_from_disk = true;
-        // Below this level, some member may be unable to answer.
-        if self.profiles.mode().level.has(Feature::SiteHold) && !mutated!(self.config, SiteResumesUnheard) {
+        if !mutated!(self.config, SiteResumesUnheard) {
             let preferred = &self.shared.config().extension.preferred_zones;
             self.doubt = self.map().and_then(|map| Doubt::after_restart(self.me(), map, preferred));
         }

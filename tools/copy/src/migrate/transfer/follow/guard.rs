@@ -11,7 +11,6 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use bytes::Bytes;
 use haystack_client::{Error, ListOptions, Version};
 use haystack_wire::database::Database;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Event, EventKind, UNCOMMITTED};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -56,7 +55,7 @@ pub(super) struct Guard {
     /// The databases that had keys before the import.
     pub(super) occupied: BTreeSet<Database>,
     /// `None` if the cluster's feature level lets no field expire.
-    shrinks: Option<Shrinks>,
+    shrinks: Shrinks,
     /// The origins of hashes with deadlines in the occupied databases, by a hash of the key. Once such a hash has lost a
     /// field, its version no longer shows whether it is from before the import.
     hashes: HashMap<u64, Origin>,
@@ -86,11 +85,8 @@ impl Guard {
     pub(super) fn begin(transfer: &mut Transfer<'_>, databases: BTreeSet<Database>) -> Result<Self, Failure> {
         let prefixes = databases.iter().map(|database| transfer.stored_prefix(*database)).collect();
         let failed = |error| transfer.context.failure(&error, false);
-        let may_shrink =
-            transfer.context.requirement.level().is_some_and(|level| level.has(Feature::FieldExpiry));
         // The shrinks begin first, so that they cover the whole history.
-        let shrinks =
-            may_shrink.then(|| Shrinks::begin(&mut transfer.connection)).transpose().map_err(failed)?;
+        let shrinks = Shrinks::begin(&mut transfer.connection).map_err(failed)?;
         let history = History::begin(&mut transfer.connection, prefixes).map_err(failed)?;
         Ok(Self {
             beginning: history.clone(),
@@ -204,7 +200,7 @@ impl Guard {
                 events.push(Event { key: Bytes::copy_from_slice(&key), version, kind });
             }
         })?;
-        let Some(shrinks) = &mut self.shrinks else { return Ok(is_complete) };
+        let shrinks = &mut self.shrinks;
         // Each own write is one change, so without further changes there is no shrink. Reading the shrinks second makes
         // them cover these changes.
         let changes = events.iter().filter(|event| event.kind != EventKind::Expired).count();
@@ -222,7 +218,7 @@ impl Guard {
 
     /// Lets the new version of each shrunken hash keep its origin.
     fn note_shrinks(&mut self) {
-        let Some(shrinks) = &mut self.shrinks else { return };
+        let shrinks = &mut self.shrinks;
         let passed = shrinks.recent.extract_if(|it| self.history.has_passed(&it.key, it.version));
         for Shrink { key, version, .. } in passed.filter(|shrink| !shrink.is_final) {
             if self.occupied.contains(&Database::split(&key).0) {
