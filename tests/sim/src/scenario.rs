@@ -200,8 +200,10 @@ pub(crate) struct Scenario {
     pub(crate) lease: Duration,
     /// The share of daemons that simulate a newer release with one more wire version.
     pub(crate) later: Ppm,
-    /// Hosts whose daemons lack the latest feature level, until the storm upgrades them.
+    /// Hosts whose daemons have only the oldest feature level and never raise the cluster's, until the storm upgrades them.
     pub(crate) previous_release: Vec<usize>,
+    /// Hosts whose daemons report another highest feature level than this release's.
+    pub(crate) supported_levels: std::collections::BTreeMap<usize, Level>,
     /// The feature level of a cluster that was never finalized.
     pub(crate) first_level: Option<Level>,
     /// The wait before the cluster raises its feature level by itself.
@@ -346,6 +348,7 @@ impl Scenario {
             disk: (50 * MICROS, dice.magnitude(100 * MICROS, 30 * MILLIS)),
             storage: None,
             previous_release: Vec::new(),
+            supported_levels: [].into(),
             first_level: None,
             finalize_after: FINALIZE_AFTER,
             crowded_hosts: draw_crowded_hosts(seed),

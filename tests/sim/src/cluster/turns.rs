@@ -182,7 +182,6 @@ impl Cluster {
                 driver.threads.gateway(socket.0.into()).client().handle_datagram(local, from, bytes);
             }
         });
-        driver.set_level(world.record.references.directory().mode().level);
         driver.pool.set_cache_rules(world.record.references.directory().shared().caches());
         if let Some(node) = world.id_at(at - world.gateway_hosts().start) {
             driver.threads.gateways().for_each(|gateway| gateway.set_node(node));

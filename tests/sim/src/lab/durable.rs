@@ -7,18 +7,14 @@ use haystack_client::core::AdminTarget;
 use haystack_core::mutation::Mutations;
 use haystack_kit::Rot;
 use haystack_wire::ids::{GroupId, HistoryId};
-use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminRequest;
-use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::plan::{Order, Settings};
 
-use super::{administer, finish, scenario, split, submit_order, submit_request};
+use super::{finish, scenario, split, submit_order, submit_request};
 use crate::check::{Check, ensure};
-use crate::cluster::Cluster;
 use crate::lab;
 use crate::phases::restore_power;
 use crate::quorum::{is_serving, replica_sets};
-use crate::scenario::shape::{Joiner, Provisioning};
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
 
@@ -216,51 +212,6 @@ pub(crate) fn a_lease_across_a_restart(seed: u64, mutations: Mutations) -> Check
     }
     sim.pass(3 * SECONDS)?;
     finish(&mut sim)
-}
-
-/// The feature level cannot be raised while a node of the previous release is a member. Once the level is raised, such
-/// nodes cannot join.
-pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Check {
-    let mut scenario = scenario(3, 1);
-    scenario.storage = None;
-    scenario.previous_release = vec![2, 3];
-    scenario.shape.joiners = vec![Joiner { starts: 0, provisioning: Provisioning::Own, seeds: vec![0] }];
-    let mut sim = lab::start(seed, scenario, mutations)?;
-    let raise = |sim: &mut Cluster| {
-        let target = sim.world.id_at(0).map_or(AdminTarget::Any, AdminTarget::Node);
-        administer(sim, target, Maintenance::RaiseLevel { level: Level::LATEST.number() })
-    };
-    let level = |world: &World| world.record.references.directory().mode().level;
-    let is_raised = raise(&mut sim)?;
-    ensure!(
-        !is_raised && level(&sim.world) == Level::OLDEST,
-        Configuration,
-        "the feature level was raised above what a member supports"
-    );
-    sim.world.scenario.previous_release = vec![3];
-    let old = sim.world.id_at(2);
-    sim.world.restart(2);
-    sim.await_state("the upgraded node has taken over", |world| {
-        old.is_some_and(|old| world.record.references.directory().is_gone(old))
-            && replica_sets(world).iter().all(|part| part.replicas.iter().all(|node| Some(*node) != old))
-    })?;
-    ensure!(
-        raise(&mut sim)? && level(&sim.world) == Level::LATEST,
-        Live,
-        "the level is not raised: {}",
-        sim.world
-    );
-    sim.world.start_at(3, sim.world.now());
-    sim.pass(10 * SECONDS)?;
-    let is_admitted = sim
-        .world
-        .record
-        .references
-        .map()
-        .zip(sim.world.id_at(3))
-        .is_some_and(|(map, node)| map.record(node).is_some());
-    ensure!(!is_admitted, Configuration, "a node below the cluster's level is admitted");
-    Ok(())
 }
 
 fn key_count(world: &World, at: usize) -> u64 {

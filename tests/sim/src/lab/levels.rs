@@ -1,16 +1,21 @@
-//! Directed schedules for the raising of the feature level without an operator. Each must pass with any seed.
+//! Directed schedules for the raising of the feature level. Each must pass with any seed.
+//!
+//! Daemons that report [`NEXT`] stand in for a later release. Their replicas would halt at a level that no release has.
 
 use std::time::Duration;
 
+use haystack_client::core::AdminTarget;
+use haystack_core::group::Group;
 use haystack_core::mutation::Mutations;
 use haystack_wire::level::Level;
+use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::shared::{AUTO_FINALIZE, Change};
 
 use super::shared::configure;
 use super::{finish, scenario};
-use crate::check::{Check, ensure};
+use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
-use crate::lab;
+use crate::lab::{self, administer};
 use crate::scenario::SECONDS;
 use crate::world::World;
 
@@ -18,58 +23,76 @@ use crate::world::World;
 const DELAY: Duration = Duration::from_secs(20);
 const DELAY_NANOS: u64 = DELAY.as_secs() * SECONDS;
 
+const NEXT: Level = Level::new(Level::OLDEST.number() + 1);
+
 fn level(world: &World) -> Level {
     world.record.references.directory().mode().level
 }
 
-/// Restarts a daemon, after which exactly the hosts in `old` have the previous release.
-fn restart(sim: &mut Cluster, at: usize, old: &[usize]) {
-    sim.world.scenario.previous_release = old.to_vec();
+/// Restarts a daemon, which then reports this level.
+fn restart_with(sim: &mut Cluster, at: usize, supported: Level) {
+    sim.world.scenario.supported_levels.insert(at, supported);
     sim.world.restart(at);
 }
 
 fn require_rollback_possible(sim: &mut Cluster, nanos: u64, situation: &str) -> Check {
     sim.pass(nanos)?;
-    ensure!(level(&sim.world) == Level::OLDEST, Configuration, "the feature level was raised {situation}");
+    let has_halted = sim.world.nodes().any(|(_, node)| node.groups().any(Group::is_halted));
+    ensure!(
+        level(&sim.world) == Level::OLDEST && !has_halted,
+        Configuration,
+        "the feature level was raised {situation}"
+    );
     Ok(())
 }
 
-/// The level rises only after all members have supported it for the whole delay, and not while the operator holds it.
-pub(crate) fn a_level_that_rises_by_itself(seed: u64, mutations: Mutations) -> Check {
+/// A cluster in which only the last of three members lacks the next level.
+fn start_upgrade(seed: u64, mutations: Mutations) -> Result<Cluster, Violation> {
     let mut scenario = scenario(3, 1);
-    scenario.previous_release = vec![2];
+    scenario.supported_levels = [(0, NEXT), (1, NEXT), (2, Level::OLDEST)].into();
+    scenario.first_level = Some(Level::OLDEST);
     scenario.finalize_after = DELAY;
-    let mut sim = lab::start(seed, scenario, mutations)?;
+    lab::start(seed, scenario, mutations)
+}
+
+/// An operator cannot raise the level while a member lacks it.
+pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Check {
+    let mut sim = start_upgrade(seed, mutations)?;
+    // The request must reach a coordinator that has the level itself.
+    sim.world.kill(2);
+    sim.pass(2 * SECONDS)?;
+    sim.world.start_at(2, sim.world.now());
+    sim.pass(2 * SECONDS)?;
+    let is_raised = administer(&mut sim, AdminTarget::Any, Maintenance::RaiseLevel { level: NEXT.number() })?;
+    ensure!(!is_raised, Configuration, "the feature level was raised above what a member supports");
+    require_rollback_possible(&mut sim, SECONDS, "above what a member supports")?;
+    finish(&mut sim)
+}
+
+/// The level does not rise until all members have supported it for the whole delay, nor while the operator holds it.
+pub(crate) fn a_level_that_the_operator_holds(seed: u64, mutations: Mutations) -> Check {
+    let mut sim = start_upgrade(seed, mutations)?;
     require_rollback_possible(&mut sim, 2 * DELAY_NANOS, "beside a node of the previous release")?;
-    restart(&mut sim, 2, &[]);
+    restart_with(&mut sim, 2, NEXT);
     require_rollback_possible(&mut sim, DELAY_NANOS * 3 / 4, "before the delay had passed")?;
-    restart(&mut sim, 2, &[2]);
+    restart_with(&mut sim, 2, Level::OLDEST);
     require_rollback_possible(&mut sim, DELAY_NANOS / 2, "after a rollback")?;
-    restart(&mut sim, 2, &[]);
+    restart_with(&mut sim, 2, NEXT);
     require_rollback_possible(&mut sim, DELAY_NANOS / 2, "although a rollback had restarted the delay")?;
 
-    let set = |value| Change::Setting { name: AUTO_FINALIZE.to_owned(), value };
-    ensure!(configure(&mut sim, &set(Some(0)))?, Live, "auto_finalize cannot be turned off");
+    let hold = Change::Setting { name: AUTO_FINALIZE.to_owned(), value: Some(0) };
+    ensure!(configure(&mut sim, &hold)?, Live, "auto_finalize cannot be turned off");
     require_rollback_possible(&mut sim, 2 * DELAY_NANOS, "although auto_finalize is off")?;
-    ensure!(configure(&mut sim, &set(None))?, Live, "auto_finalize cannot be turned on");
-    sim.require(5 * SECONDS, "the level rises", |world| level(world) == Level::LATEST)?;
     finish(&mut sim)
 }
 
 #[cfg(test)]
 mod tests {
-    use haystack_client::core::AdminTarget;
-    use haystack_client::core::data::Request;
-    use haystack_client::{Error, Refusal};
     use haystack_core::node::Unready;
-    use haystack_wire::ids::Slot;
-    use haystack_wire::message::data::Query;
-    use haystack_wire::message::maintenance::Maintenance;
 
     use super::*;
-    use crate::lab::administer;
 
-    /// Stops a cluster of the previous release that is at `first`, and starts two of its three hosts with this release.
+    /// Stops a cluster of the previous release that is at `first`, and starts two of its three hosts with a later one.
     fn upgrade_with_a_dead_member(seed: u64, first: Level) -> Cluster {
         let mut scenario = scenario(3, 2);
         scenario.previous_release = vec![0, 1, 2];
@@ -79,8 +102,9 @@ mod tests {
         sim.pass(3 * SECONDS).unwrap();
         assert_eq!(level(&sim.world), first);
         sim.world.kill(2);
-        restart(&mut sim, 0, &[]);
-        restart(&mut sim, 1, &[]);
+        sim.world.scenario.previous_release.clear();
+        restart_with(&mut sim, 0, NEXT);
+        restart_with(&mut sim, 1, NEXT);
         sim
     }
 
@@ -90,7 +114,7 @@ mod tests {
 
     #[test]
     fn a_dead_member_holds_up_only_the_levels_above_the_oldest() {
-        for number in [4, 7] {
+        for number in [4, 8] {
             let mut sim = upgrade_with_a_dead_member(number.into(), Level::new(number));
             sim.require(10 * SECONDS, "both nodes are ready", |world| have_readiness(world, Ok(()))).unwrap();
             require_rollback_possible(&mut sim, DELAY_NANOS * 3 / 2, "without a member").unwrap();
@@ -103,22 +127,9 @@ mod tests {
         let mut sim = upgrade_with_a_dead_member(1, first);
         sim.pass(10 * SECONDS).unwrap();
         assert!(have_readiness(&sim.world, Err(Unready::LevelTooLow(first))));
-        let census = |sim: &mut Cluster| {
-            let query = Request::Query(Query::Census { slot: Slot(0) });
-            let at = sim.world.administrators().start;
-            let now = sim.world.hosts[at].clock.at(sim.world.now());
-            let due = now + Duration::from_secs(5);
-            sim.world.hosts[at].client_mut().unwrap().submit(now, query, due).unwrap();
-            sim.world.schedule_turn(at);
-            sim.pass(5 * SECONDS).unwrap();
-            sim.world.hosts[at].client_mut().unwrap().poll_completion().unwrap().outcome.map(drop)
-        };
-        assert_eq!(census(&mut sim), Err(Error::Refused(Refusal::Malformed)));
-
         let raise = Maintenance::RaiseLevel { level: Level::OLDEST.number() };
         let is_done = administer(&mut sim, AdminTarget::Any, raise);
         assert!(is_done.unwrap());
         sim.require(5 * SECONDS, "both nodes are ready", |world| have_readiness(world, Ok(()))).unwrap();
-        assert_eq!(census(&mut sim), Ok(()));
     }
 }

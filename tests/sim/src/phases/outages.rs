@@ -9,7 +9,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use haystack_core::group::Group;
 use haystack_kit::Dice;
-use haystack_wire::level::Feature;
 
 use super::restore_power;
 use super::workloads::{are_users_idle, check_operations, user_at};
@@ -246,10 +245,7 @@ pub(crate) fn run_outages(sim: &mut Cluster) -> Check {
     if !sim.world.scenario.wall_clocks.as_ref().is_some_and(|clocks| clocks.has_outages) {
         return Ok(());
     }
-    let is_ready = sim
-        .world
-        .nodes()
-        .all(|(_, node)| node.id().is_durable() && node.mode().level.has(Feature::ClockOrigin));
+    let is_ready = sim.world.nodes().all(|(_, node)| node.id().is_durable());
     if !is_ready || !are_all_live(&sim.world) {
         return Ok(());
     }

@@ -11,7 +11,6 @@ use std::time::Duration;
 use haystack_kit::{Dice, Ppm};
 use haystack_resp::{ConnectionId, Gateway, Pool, Port, Reply, Service};
 use haystack_wire::Instant;
-use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::forward::Forwarded;
 
 use super::connection::{Connection, decode, may_block, reply_within};
@@ -173,12 +172,6 @@ impl Driver {
             id,
             Link { thread: Some(thread), task, role, socket, sends_at: 0, received: Vec::new(), turn: None },
         );
-    }
-
-    pub(crate) fn set_level(&self, level: Level) {
-        self.pool.set_level(level);
-        self.ledger.borrow_mut().level = level;
-        self.ledger.borrow_mut().listings.is_isolated = level.has(Feature::Scopes);
     }
 
     /// Whether all threads are in this state.

@@ -4,7 +4,6 @@
 //! expire between their reads and their commits. The model of the log checks that no field expires early.
 
 use haystack_resp::Reply;
-use haystack_wire::level::Feature;
 
 use super::call::WriteOutcome;
 use super::connection::Connection;
@@ -53,9 +52,6 @@ struct Field {
 pub(super) async fn work(mut io: Connection) -> Check {
     let prefix = io.enter_key_space().await?;
     while io.think().await {
-        if !io.ledger().level.has(Feature::FieldExpiry) {
-            continue;
-        }
         let is_shared = io.dice.coin();
         let key = format!("{prefix}fields{}", if is_shared { 0 } else { io.dice.u64() });
         let mut field = Field { key, name: io.dice.u64(), state: State::Absent, is_shared };

@@ -4,7 +4,6 @@
 //! acknowledged before the call, or of a later one.
 
 use haystack_resp::Reply;
-use haystack_wire::level::Feature;
 
 use super::call::WriteOutcome;
 use super::connection::{Command, Connection, command, transaction};
@@ -29,9 +28,6 @@ pub(super) async fn change(mut io: Connection) -> Check {
     let own = io.ledger().functions.len();
     io.ledger().functions.push(History { changes: vec![(false, WriteOutcome::Applied)] });
     while io.think().await {
-        if !io.ledger().level.has(Feature::Functions) {
-            continue;
-        }
         let loads = io.dice.chance(750_000);
         let version = io.ledger().functions[own].changes.len();
         io.ledger().functions[own].changes.push((loads, WriteOutcome::Unknown));
@@ -51,7 +47,7 @@ pub(super) async fn change(mut io: Connection) -> Check {
 pub(super) async fn call(mut io: Connection) -> Check {
     while io.think().await {
         let libraries = io.ledger().functions.len();
-        if libraries == 0 || !io.ledger().level.has(Feature::Functions) {
+        if libraries == 0 {
             continue;
         }
         let library = io.dice.index(libraries);

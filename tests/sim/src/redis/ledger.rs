@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
-use haystack_wire::level::Level;
 use haystack_wire::message::data::Change;
 
 use super::call::WriteOutcome;
@@ -83,8 +82,6 @@ pub(crate) struct Ledger {
     pub(super) dependencies: dependencies::History,
     pub(super) flushes: flushes::History,
     pub(super) functions: Vec<functions::History>,
-    /// The feature level that the gateways know.
-    pub(crate) level: Level,
     pub(super) listings: listings::History,
     pub(super) queues: queues::History,
     pub(super) groups: groups::History,

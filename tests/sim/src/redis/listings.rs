@@ -22,16 +22,9 @@ const BURST_WRITES_MAX: u64 = 6;
 
 /// Waits for the next burst, and returns whether the workload should continue.
 async fn await_burst(io: &mut Connection) -> bool {
-    loop {
-        let now = io.now();
-        let delay = io.dice.magnitude(1, io.settings.think / 4);
-        let is_active =
-            io.sleep((now + 1).next_multiple_of(BURST_PERIOD * io.settings.think) + delay - now).await;
-        // Before an upgrade, listings are not isolated.
-        if !is_active || io.ledger().listings.is_isolated {
-            return is_active;
-        }
-    }
+    let now = io.now();
+    let delay = io.dice.magnitude(1, io.settings.think / 4);
+    io.sleep((now + 1).next_multiple_of(BURST_PERIOD * io.settings.think) + delay - now).await
 }
 
 /// The prefixes of both halves of the current set, in random order. In some runs, they lie in one slot.

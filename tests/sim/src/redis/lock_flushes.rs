@@ -3,7 +3,6 @@
 //!
 //! Those locks are brief. Further clients therefore turn data into locks that last through splits and restarts.
 
-use haystack_wire::level::Feature;
 use haystack_wire::named_lock;
 
 use super::call::WriteOutcome;
@@ -28,8 +27,7 @@ pub(super) async fn work(mut io: Connection) -> Check {
     log_in(&mut io, user).await?;
     let own = io.dice.u64();
     while io.think().await {
-        // Below that level, a flush deletes locks.
-        if !io.ledger().level.has(Feature::SparedLocks) || !io.dice.chance(300_000) {
+        if !io.dice.chance(300_000) {
             continue;
         }
         let lock = format!("{PREFIX}{}", io.dice.below(LOCKS));
@@ -67,9 +65,6 @@ pub(super) async fn hold(mut io: Connection) -> Check {
     let owner = String::from_utf8_lossy(&named_lock::owner("holder", own.into())).into_owned();
     let mut is_held = [false; NAMES];
     while io.think().await {
-        if !io.ledger().level.has(Feature::SparedLocks) {
-            continue;
-        }
         let renewed = Vec::from_iter((0..NAMES).filter(|at| !is_held[*at] || io.dice.coin()));
         for at in &renewed {
             fate(&io.ask(vec![command(&format!("SET {} data", name(*at)))]).await?)?;

@@ -122,6 +122,10 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     }
     if world.scenario.previous_release.contains(&host) {
         config.feature_level = Level::OLDEST;
+        config.raises_level = false;
+    }
+    if let Some(level) = world.scenario.supported_levels.get(&host) {
+        config.feature_level = *level;
     }
     config.first_level = world.scenario.first_level;
     config.finalize_after = world.scenario.finalize_after;

@@ -25,19 +25,23 @@ use crate::scenario::{SECONDS, Scenario};
 fn a_joiner_of_an_old_release_is_refused_until_it_is_upgraded() {
     let mut scenario = with_joiner(quiet(3), Provisioning::Own);
     scenario.first_level = Some(Level::LATEST);
-    scenario.previous_release = vec![3];
+    scenario.supported_levels = [(3, Level::LATEST.previous())].into();
     let mut operator = Operator::of(scenario);
     operator.start(3);
     operator.sim.pass(3 * SECONDS).unwrap();
     operator.reads(&[
         &format!("{} is refused and stays standby", operator.who(3)),
-        &format!("supports feature level {}, and the cluster needs {}", Level::OLDEST, Level::LATEST),
+        &format!(
+            "supports feature level {}, and the cluster needs {}",
+            Level::LATEST.previous(),
+            Level::LATEST
+        ),
         "Upgrade haystackd there and restart it",
     ]);
     let standing = |operator: &Operator| operator.sim.world.hosts[3].daemon().unwrap().node.standing();
     assert_eq!(standing(&operator), Standing::Standby);
 
-    operator.sim.world.scenario.previous_release.clear();
+    operator.sim.world.scenario.supported_levels.clear();
     operator.sim.world.restart(3);
     operator.sees_health();
     assert_eq!(standing(&operator), Standing::Member);
@@ -47,7 +51,7 @@ fn a_joiner_of_an_old_release_is_refused_until_it_is_upgraded() {
 fn a_low_feature_level_keeps_redis_clients_out_until_it_is_raised() {
     let remedies = [
         (3, "run `haystackctl upgrade finalize`"),
-        (7, "the nodes raise it once the coordinator runs this release"),
+        (8, "the nodes raise it once the coordinator runs this release"),
     ];
     for (number, remedy) in remedies {
         let first = Level::new(number);

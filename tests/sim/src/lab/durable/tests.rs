@@ -457,7 +457,7 @@ fn any_dead_node_can_be_removed() {
 fn older_release_refuses_to_inspect_data_written_at_a_higher_feature_level() {
     let sim = start(1, scenario(3, 1));
     let mut config = daemon_config(&sim.world, 0);
-    config.feature_level = Level::OLDEST;
+    config.feature_level = Level::LATEST.previous();
     let result = storage::inspect(&mut Files(&mut sim.world.disks[0].files.synced()), DATA, &config);
     assert_eq!(result.err(), Some(storage::Error::Newer { path: DATA.to_owned() }));
 }

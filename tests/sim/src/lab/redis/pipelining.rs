@@ -106,12 +106,7 @@ impl CommitPipeline {
         has_faults: bool,
         mutations: Mutations,
     ) -> Result<Self, Violation> {
-        let mut sim = start(seed, mutations, |scenario| {
-            // With scopes, a listing leaves the commit pipeline for the bulk lane.
-            if sources == LISTINGS {
-                scenario.previous_release = [0].into();
-            }
-        })?;
+        let mut sim = start(seed, mutations, |_| {})?;
         let replies = Rc::new(RefCell::new(Replies { has_faults, ..Replies::default() }));
         for client in 0..CLIENTS {
             let replies = Rc::clone(&replies);
@@ -195,16 +190,6 @@ pub(crate) fn late_verdicts_of_pipelined_commits(seed: u64, mutations: Mutations
     let executor = pipeline.executor();
     pipeline.sim.world.net.inject(leader, executor, LinkFault::Lossy(100_000));
     pipeline.sim.pass(2 * SECONDS)?;
-    pipeline.finish()
-}
-
-/// Commits reach the leader late, so a listing may overtake them.
-pub(crate) fn listings_behind_late_commits(seed: u64, mutations: Mutations) -> Check {
-    let mut pipeline = CommitPipeline::new(seed, LISTINGS, true, mutations)?;
-    let leader = pipeline.sim.world.leading_host();
-    let executor = pipeline.executor();
-    pipeline.sim.world.net.inject(executor, leader, LinkFault::Lossy(200_000));
-    pipeline.sim.pass(3 * SECONDS)?;
     pipeline.finish()
 }
 

@@ -21,8 +21,6 @@ struct Unit {
 
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// Whether the cluster has reached the feature level that isolates listings.
-    pub(crate) is_isolated: bool,
     units: Vec<Unit>,
     /// The running units that list and add, by ID, each with its last prefix and its key.
     pub(crate) running: BTreeMap<usize, (String, String)>,

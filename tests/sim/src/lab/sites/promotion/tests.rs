@@ -166,12 +166,13 @@ fn a_node_that_missed_the_finalization_releases_no_other() -> Check {
     let mut scenario = scenario(3, 2);
     scenario.shape.zones = 2;
     scenario.shape.repair_after = Duration::from_secs(600);
-    scenario.first_level = Some(Level::OLDEST);
+    scenario.first_level = Some(Level::OLDEST.previous());
+    scenario.previous_release = vec![0, 1, 2];
     let sim = &mut lab::start(0, scenario, Mutations::none())?;
     sim.pass(SECONDS)?;
     sim.world.kill(MAIN[0]);
     sim.pass(2 * SECONDS)?;
-    assert!(sim.world.nodes().all(|(_, node)| node.mode().level == Level::OLDEST));
+    assert!(sim.world.nodes().all(|(_, node)| node.mode().level == Level::OLDEST.previous()));
     let raise = Maintenance::RaiseLevel { level: Level::LATEST.number() };
     assert!(administer(sim, AdminTarget::Any, raise)?);
     sim.pass(SECONDS)?;
