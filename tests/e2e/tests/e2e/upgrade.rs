@@ -38,11 +38,9 @@ struct Release {
 }
 
 /// The only release that can run beside this tree.
-const PREVIOUS: Release = Release { commit: "27b3aa2", level: Level::OLDEST };
-/// Its handshake is that of the previous release, so only its profile shows its age.
-const V0_5: Release = Release { commit: "c14dc77", level: Level::new(7) };
-/// It lacks link features, so its handshake is refused.
-const V0_4: Release = Release { commit: "329df6c", level: Level::new(6) };
+const PREVIOUS: Release = Release { commit: "86f7989", level: Level::OLDEST };
+/// The newest release that is refused, and the only one that can run beside the previous release.
+const V0_6: Release = Release { commit: "27b3aa2", level: Level::new(8) };
 /// Only an operator may raise its level, since its users may have stored keys with reserved prefixes.
 const V0_1: Release = Release { commit: "1e7061b", level: Level::new(3) };
 

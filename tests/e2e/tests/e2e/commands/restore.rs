@@ -170,7 +170,7 @@ fn a_prefix_restore_needs_only_the_right_to_write() {
         (Rights { write: true, ..Rights::NONE }, 0, "10 kept keys may differ", 10),
     ] {
         fs::write(&key, cluster.client_key(rights)).unwrap();
-        let args = ["restore", "-", "--prefix=app/", "--drop-expired", "--timeout=120", "--key-file"];
+        let args = ["restore", "-", "--prefix=app/", "--timeout=120", "--key-file"];
         let (_, said) =
             checked(&feed(ctl_command(&cluster.address("n1"), &args).arg(key.path()), file), status);
         assert!(said.contains(phrase) && keys(cluster) == expected, "{said}");
@@ -199,7 +199,7 @@ fn restore_deducts_the_backups_age_unless_told_to_keep_expired_keys() {
     }
 
     // Dropping an expired record from the backup must not delete a live key of the same name.
-    restore(source, "--prefix app/ --overwrite --drop-expired", file, 0);
+    restore(source, "--prefix app/ --overwrite", file, 0);
     assert_eq!(keys(source), 3);
 
     // A doubtful age needs the operator's choice, but only for keys with a time to live.

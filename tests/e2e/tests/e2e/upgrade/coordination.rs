@@ -1,5 +1,4 @@
-//! This tree's client does not know a cluster's feature level. Its locks and watches must work with the previous release,
-//! which refuses their newest queries.
+//! The locks and watches of this tree's client work with daemons of the previous release.
 
 use std::sync::mpsc;
 use std::thread;

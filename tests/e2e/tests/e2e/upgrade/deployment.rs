@@ -132,12 +132,6 @@ impl Deployment {
         }
     }
 
-    /// The cluster's feature level, as the last of the running nodes knows it.
-    pub(super) fn level(&self) -> Level {
-        let status = self.cluster.json_at(self.cluster.running().last().unwrap(), &["status"]);
-        Level::new(status["feature_level"]["current"].as_u64().unwrap().try_into().unwrap())
-    }
-
     /// Waits until every running node knows that the cluster is at this level.
     pub(super) fn await_level(&self, level: Level) {
         for address in self.cluster.addresses() {

@@ -241,7 +241,7 @@ fn level_7_is_raised_and_serves() {
 }
 
 #[test]
-fn level_8_serves() {
+fn level_8_is_raised_and_serves() {
     let mut deployment = start(8, 1, 1);
     take_unacked_job(&deployment);
     await_expiry(&deployment);

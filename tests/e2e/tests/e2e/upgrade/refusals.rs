@@ -3,7 +3,7 @@
 use haystack_e2e::{Cluster, binary, poll, text};
 
 use super::deployment::Deployment;
-use super::{Ctl, DURABLE, Release, V0_4, V0_5};
+use super::{Ctl, DURABLE, V0_6};
 
 /// Waits until a node has logged the remedy for the daemon at an address.
 fn await_remedy(cluster: &Cluster, name: &str, address: &str, remedy: &str) {
@@ -12,8 +12,10 @@ fn await_remedy(cluster: &Cluster, name: &str, address: &str, remedy: &str) {
 }
 
 /// Begins a rolling upgrade that skips the previous release, and then follows the remedy.
-fn check_skipping_a_release(from: &Release) {
-    let mut deployment = Deployment::of_release(from, 3, DURABLE);
+#[test]
+#[ignore = "tests/run upgrade"]
+fn a_node_refuses_older_peers_until_they_are_upgraded() {
+    let mut deployment = Deployment::of_release(&V0_6, 3, DURABLE);
     deployment.restart("n1", binary("haystackd"));
     await_remedy(&deployment.cluster, "n1", &deployment.cluster.address("n2"), "cannot skip a release");
     // The older nodes are a majority, and go on alone.
@@ -30,28 +32,13 @@ fn check_skipping_a_release(from: &Release) {
 
 #[test]
 #[ignore = "tests/run upgrade"]
-fn a_node_refuses_peers_of_0_5_0_until_they_are_upgraded() {
-    check_skipping_a_release(&V0_5);
-}
-
-#[test]
-#[ignore = "tests/run upgrade"]
-fn a_node_refuses_peers_of_0_4_0_until_they_are_upgraded() {
-    check_skipping_a_release(&V0_4);
-}
-
-#[test]
-#[ignore = "tests/run upgrade"]
 fn older_daemons_join_only_once_they_are_upgraded() {
     let mut cluster = Cluster::found(1, DURABLE);
-    for (name, release) in [("n2", V0_5), ("n3", V0_4)] {
-        cluster.use_haystackd(release.binary("haystackd"));
+    cluster.use_haystackd(V0_6.binary("haystackd"));
+    for name in ["n2", "n3"] {
         cluster.join(name);
         await_remedy(&cluster, "n1", &cluster.address(name), "upgrade haystackd there");
     }
-    let n1 = cluster.address("n1");
-    let refusal = format!("n2 ({}) is refused", cluster.address("n2"));
-    cluster.poll_json(&["status", "--connect", &n1], |status| status.to_string().contains(&refusal));
     let replicas = cluster.json_at("n1", &["partitions"]).to_string();
     assert!(
         replicas.contains("\"n1\"") && !replicas.contains("\"n2\"") && !replicas.contains("\"n3\""),
@@ -73,7 +60,7 @@ fn older_daemons_join_only_once_they_are_upgraded() {
 fn an_older_client_is_refused_and_the_log_names_the_remedy() {
     let cluster = Cluster::found(1, DURABLE);
     // It cannot tell why it gets no connection, so it keeps trying until the test ends it.
-    let mut client = V0_4.ctl(&cluster).command("put key value").spawn().unwrap();
+    let mut client = V0_6.ctl(&cluster).command("put key value").spawn().unwrap();
     let warning = cluster.until_logged("n1", "incompatible release");
     client.kill().unwrap();
     assert!(!client.wait().unwrap().success());
@@ -84,20 +71,18 @@ fn an_older_client_is_refused_and_the_log_names_the_remedy() {
 #[test]
 #[ignore = "tests/run upgrade"]
 fn this_haystackctl_refuses_older_daemons_with_the_remedy() {
-    for release in [V0_5, V0_4] {
-        let mut cluster = Cluster::unstarted(1, DURABLE);
-        cluster.use_haystackd(release.binary("haystackd"));
-        cluster.start("n1");
-        let old = release.ctl(&cluster);
-        old.ok("wait --ready");
-        for line in ["incr key", "list", "dump", "status", "backup -"] {
-            let output = Ctl::new(binary("haystackctl"), &cluster).command(line).output().unwrap();
-            let said = text(&output.stderr);
-            assert!(
-                output.status.code() == Some(3) && said.contains("release") && said.contains("upgrade"),
-                "{line}: {output:?}"
-            );
-        }
-        old.run("get key", "", 1);
+    let mut cluster = Cluster::unstarted(1, DURABLE);
+    cluster.use_haystackd(V0_6.binary("haystackd"));
+    cluster.start("n1");
+    let old = V0_6.ctl(&cluster);
+    old.ok("wait --ready");
+    for line in ["incr key", "list", "dump", "status", "backup -"] {
+        let output = Ctl::new(binary("haystackctl"), &cluster).command(line).output().unwrap();
+        let said = text(&output.stderr);
+        assert!(
+            output.status.code() == Some(3) && said.contains("release") && said.contains("upgrade"),
+            "{line}: {output:?}"
+        );
     }
+    old.run("get key", "", 1);
 }

@@ -5,34 +5,24 @@ use haystack_wire::level::Level;
 
 use super::deployment::{Deployment, golden_dump};
 use super::records::Records;
-use super::{DURABLE, NODES, PREVIOUS, Release, V0_1, V0_4, V0_5, under_load};
+use super::{DURABLE, NODES, PREVIOUS, Release, V0_1, V0_6, under_load};
 
-/// A config that omits `durable`, which means memory mode to every earlier release.
+/// A config that omits `durable`, which means memory mode to every release before the previous one.
 const IN_MEMORY: &[&str] = &["--partitions=4"];
 
-/// Restarts the running nodes of an older release one by one with the previous release, and does not finalize that.
-fn roll_to_previous(deployment: &mut Deployment, from: &Release) {
+/// Restarts the running nodes of [`V0_6`] one by one with the previous release, and does not finalize that.
+fn roll_to_previous(deployment: &mut Deployment) {
     for name in deployment.cluster.running() {
         deployment.restart(&name, PREVIOUS.binary("haystackd"));
         PREVIOUS.ctl(&deployment.cluster).ok("rolling-check --wait");
     }
-    deployment.await_level(from.level);
+    deployment.await_level(V0_6.level);
 }
 
 /// Restarts the running nodes of the previous release one by one with this one, as the manual says.
 fn roll_to_this(deployment: &mut Deployment) {
-    let level = deployment.level();
-    for (index, name) in deployment.cluster.running().iter().enumerate() {
+    for name in &deployment.cluster.running() {
         deployment.restart(name, binary("haystackd"));
-        if index == 0 && level.may_hide_keys() {
-            deployment.check_awaits_finalize(name);
-            // The nodes of the previous release still serve, so the next restart must wait.
-            deployment.check("n2");
-            deployment
-                .cluster
-                .poll_json(&["rolling-check"], |check| check.to_string().contains("upgrade finalize"));
-            deployment.finalize();
-        }
         deployment.ctl().ok("rolling-check --wait");
         deployment.check(name);
     }
@@ -40,14 +30,19 @@ fn roll_to_this(deployment: &mut Deployment) {
     deployment.check_all();
 }
 
-/// Finalizes an upgrade, after which the previous release must not open a state directory.
-fn check_finalize_ends_rollbacks(deployment: &mut Deployment) {
+/// Finalizes an upgrade. After that, the previous release opens a state directory only if this one adds no level.
+fn check_finalize(deployment: &mut Deployment) {
     deployment.ctl().ok("rolling-check --wait");
     deployment.finalize();
     deployment.await_level(Level::LATEST);
     deployment.restart("n1", PREVIOUS.binary("haystackd"));
-    let (status, said) = deployment.cluster.until_exit("n1");
-    assert!(status != Some(0) && said.contains("newer release"), "{status:?}: {said}");
+    if PREVIOUS.level == Level::LATEST {
+        deployment.check("n1");
+        deployment.cluster.stop("n1");
+    } else {
+        let (status, said) = deployment.cluster.until_exit("n1");
+        assert!(status != Some(0) && said.contains("newer release"), "{status:?}: {said}");
+    }
     deployment.cluster.use_haystackd(binary("haystackd"));
     deployment.cluster.start("n1");
     deployment.check_all();
@@ -64,25 +59,22 @@ fn check_rolling_upgrade(mut deployment: Deployment) {
             deployment.check("n1");
         }
     });
-    check_finalize_ends_rollbacks(&mut deployment);
+    check_finalize(&mut deployment);
 }
 
 /// The same while `n3` is dead, so that each restart interrupts the service. It returns with the previous release.
 fn check_rolling_upgrade_with_a_dead_member(mut deployment: Deployment) {
-    let level = deployment.level();
     deployment.cluster.kill("n3");
     deployment.restart("n1", binary("haystackd"));
     deployment.check("n2");
     deployment.restart("n2", binary("haystackd"));
-    if level.may_hide_keys() {
-        deployment.check_awaits_finalize("n2");
-        deployment.finalize();
-    }
     deployment.check_all();
     deployment.await_level(Level::OLDEST);
-    // The dead member may come back with the previous release.
-    let refusal = deployment.ctl().refusal("upgrade finalize");
-    assert!(refusal.contains("n3"), "{refusal}");
+    if PREVIOUS.level != Level::LATEST {
+        // The dead member may come back with the previous release.
+        let refusal = deployment.ctl().refusal("upgrade finalize");
+        assert!(refusal.contains("n3"), "{refusal}");
+    }
 
     deployment.restart("n1", PREVIOUS.binary("haystackd"));
     deployment.check("n1");
@@ -92,13 +84,13 @@ fn check_rolling_upgrade_with_a_dead_member(mut deployment: Deployment) {
         deployment.ctl().ok("rolling-check --wait");
         deployment.restart(name, binary("haystackd"));
     }
-    check_finalize_ends_rollbacks(&mut deployment);
+    check_finalize(&mut deployment);
 }
 
 /// A durable cluster of the previous release that is still at the level of an older one.
-fn never_finalized(founder: &Release) -> Deployment {
-    let mut deployment = Deployment::of_release(founder, 3, DURABLE);
-    roll_to_previous(&mut deployment, founder);
+fn never_finalized() -> Deployment {
+    let mut deployment = Deployment::of_release(&V0_6, 3, DURABLE);
+    roll_to_previous(&mut deployment);
     deployment
 }
 
@@ -116,26 +108,14 @@ fn a_finalized_cluster_upgrades_node_by_node_with_a_dead_member() {
 
 #[test]
 #[ignore = "tests/run upgrade"]
-fn a_cluster_left_at_level_7_upgrades_node_by_node() {
-    check_rolling_upgrade(never_finalized(&V0_5));
+fn a_cluster_that_was_never_finalized_upgrades_node_by_node() {
+    check_rolling_upgrade(never_finalized());
 }
 
 #[test]
 #[ignore = "tests/run upgrade"]
-fn a_cluster_left_at_level_7_upgrades_node_by_node_with_a_dead_member() {
-    check_rolling_upgrade_with_a_dead_member(never_finalized(&V0_5));
-}
-
-#[test]
-#[ignore = "tests/run upgrade"]
-fn a_cluster_left_at_level_3_upgrades_node_by_node() {
-    check_rolling_upgrade(never_finalized(&V0_1));
-}
-
-#[test]
-#[ignore = "tests/run upgrade"]
-fn a_cluster_left_at_level_3_upgrades_node_by_node_with_a_dead_member() {
-    check_rolling_upgrade_with_a_dead_member(never_finalized(&V0_1));
+fn a_cluster_that_was_never_finalized_upgrades_node_by_node_with_a_dead_member() {
+    check_rolling_upgrade_with_a_dead_member(never_finalized());
 }
 
 /// Stops a durable cluster of an older release, and starts it with this one. The nodes in `dead` were killed before the
@@ -165,24 +145,30 @@ fn check_full_restart(from: &Release, dead: &[&str]) {
 #[test]
 #[ignore = "tests/run upgrade"]
 fn older_durable_clusters_upgrade_with_a_full_restart() {
-    [V0_5, V0_4, V0_1].iter().for_each(|from| check_full_restart(from, &[]));
+    [V0_6, V0_1].iter().for_each(|from| check_full_restart(from, &[]));
 }
 
 #[test]
 #[ignore = "tests/run upgrade"]
 fn older_durable_clusters_upgrade_with_a_full_restart_and_a_dead_member() {
-    [V0_5, V0_4, V0_1].iter().for_each(|from| check_full_restart(from, &["n3"]));
+    [V0_6, V0_1].iter().for_each(|from| check_full_restart(from, &["n3"]));
 }
 
 /// Upgrades a memory cluster that runs the previous release, and checks that no node has become durable.
-fn check_memory_upgrade(mut deployment: Deployment) {
-    roll_to_this(&mut deployment);
+fn check_memory_upgrade(deployment: &mut Deployment) {
+    roll_to_this(deployment);
     deployment.finalize();
     deployment.await_level(Level::LATEST);
     deployment.restart("n1", binary("haystackd"));
     deployment.ctl().ok("rolling-check --wait");
     deployment.check_all();
     assert!(NODES.iter().all(|name| !deployment.cluster.state_dir(name).join("data").exists()));
+}
+
+/// The same for a memory cluster of [`V0_6`], whose config omits `durable`.
+fn check_memory_upgrade_through_previous(mut deployment: Deployment) {
+    roll_to_previous(&mut deployment);
+    check_memory_upgrade(&mut deployment);
     // The config does not ask for this mode, so `status` must point it out.
     deployment.cluster.poll_json(&["status"], |status| status.to_string().contains("durable = false"));
 }
@@ -200,28 +186,20 @@ fn in_memory_with_a_dead_member(release: &Release) -> Deployment {
 
 #[test]
 #[ignore = "tests/run upgrade"]
-fn a_memory_cluster_whose_config_omits_durable_keeps_its_mode_and_data() {
-    check_memory_upgrade(Deployment::of_release(&PREVIOUS, 3, IN_MEMORY));
+fn a_memory_cluster_keeps_its_mode_and_data() {
+    check_memory_upgrade(&mut Deployment::of_release(&PREVIOUS, 3, &["--partitions=4", "--durable=false"]));
 }
 
 #[test]
 #[ignore = "tests/run upgrade"]
 fn older_memory_clusters_upgrade_through_the_previous_release() {
-    for from in [V0_5, V0_1] {
-        let mut deployment = Deployment::of_release(&from, 3, IN_MEMORY);
-        roll_to_previous(&mut deployment, &from);
-        check_memory_upgrade(deployment);
-    }
+    check_memory_upgrade_through_previous(Deployment::of_release(&V0_6, 3, IN_MEMORY));
 }
 
 #[test]
 #[ignore = "tests/run upgrade"]
 fn older_memory_clusters_upgrade_through_the_previous_release_with_a_dead_member() {
-    for from in [V0_5, V0_1] {
-        let mut deployment = in_memory_with_a_dead_member(&from);
-        roll_to_previous(&mut deployment, &from);
-        check_memory_upgrade(deployment);
-    }
+    check_memory_upgrade_through_previous(in_memory_with_a_dead_member(&V0_6));
 }
 
 /// Backs up a memory cluster with its own release's `haystackctl`, and restores that into a new cluster of this release.
@@ -244,11 +222,11 @@ fn check_backup_and_restore(from: &Release, dead: &[&str]) {
 #[test]
 #[ignore = "tests/run upgrade"]
 fn older_memory_clusters_upgrade_with_a_backup() {
-    [V0_5, V0_1].iter().for_each(|from| check_backup_and_restore(from, &[]));
+    [V0_6, V0_1].iter().for_each(|from| check_backup_and_restore(from, &[]));
 }
 
 #[test]
 #[ignore = "tests/run upgrade"]
 fn older_memory_clusters_upgrade_with_a_backup_and_a_dead_member() {
-    [V0_5, V0_1].iter().for_each(|from| check_backup_and_restore(from, &["n3"]));
+    [V0_6, V0_1].iter().for_each(|from| check_backup_and_restore(from, &["n3"]));
 }
