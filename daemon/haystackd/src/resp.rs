@@ -89,8 +89,8 @@ pub(crate) struct RedisPort {
     /// The most connections that the setting and the file descriptors allow.
     granted: ConnectionLimit,
     overload: Overload,
-    /// When the port was last seen to serve, or to have a reason not to.
-    excused_at: Instant,
+    /// Since when the port has been seen to refuse clients without a reason.
+    refusing_since: Option<Instant>,
     /// The cluster whose newest users this daemon has fetched. That still holds after its node was replaced.
     informed_in: Option<ClusterId>,
     /// For the latest configuration. Each thread applies the earlier ones first.
@@ -253,7 +253,7 @@ impl RedisPort {
             host_password: HostPassword::default(),
             granted,
             overload: Overload::default(),
-            excused_at: Instant::ZERO,
+            refusing_since: None,
             config,
             informed_in: None,
             configured: None,
@@ -301,10 +301,10 @@ impl RedisPort {
         let is_closed = node.mode().awaits_restore || node.mode().restore.is_some();
         let could_serve =
             is_node_ready && self.observer.sees_majority(node) && !self.is_stopping && !is_closed;
-        if self.threads.is_serving() && !self.threads.has_ended() || !could_serve {
-            self.excused_at = now;
-        }
-        let refusal = (now >= self.excused_at + REFUSAL_MAX).then_some(Finding::of(Concern::NotServing));
+        let is_refusing = could_serve && (!self.threads.is_serving() || self.threads.has_ended());
+        self.refusing_since = is_refusing.then(|| self.refusing_since.unwrap_or(now));
+        let has_lasted = self.refusing_since.is_some_and(|since| now >= since + REFUSAL_MAX);
+        let refusal = has_lasted.then_some(Finding::of(Concern::NotServing));
         let date = Duration::from_millis(unix_millis());
         let overload =
             self.overload.review(now, self.pool.stats().rejected, self.pool.connection_limit(), &self.log);
@@ -378,8 +378,11 @@ impl RedisPort {
         Arc::clone(&self.threads.channel)
     }
 
-    /// Notes that the node was replaced. Its handles start over, so late answers for the old node must not match them.
+    /// Notes that the node was replaced. The new one ends none of the old one's suspicions and questions, and does not know
+    /// yet that it has a Redis port.
     pub(crate) fn handle_new_node(&mut self) {
+        self.observer.handle_new_node();
+        self.sampler.handle_new_node();
         self.inspections = Inspections::default();
         self.node = None;
         self.threads.channel.handle_new_node();

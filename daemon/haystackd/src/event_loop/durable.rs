@@ -113,7 +113,10 @@ impl EventLoop {
             Exit::Failed(error) => return Err(Failure::Storage { dir, error }),
             Exit::Stalled(waited) => return Err(Failure::Stalled { dir, waited }),
             Exit::Copy(evidence) => return Err(Failure::Copy { dir, evidence }),
-            _ if !is_running => return Ok(None),
+            _ if !is_running => {
+                self.parts.redis.into_iter().for_each(RedisPort::join);
+                return Ok(None);
+            }
             Exit::Decided(ForkDecision::Fork(_)) => {
                 info!(
                     self.parts.log,
@@ -176,6 +179,8 @@ impl EventLoop {
             &log,
         )?
         else {
+            // The Redis threads have gone on serving through other daemons, and owe their clients replies.
+            self.parts.redis.into_iter().for_each(RedisPort::join);
             return Ok(None);
         };
         self.now = clock::now();

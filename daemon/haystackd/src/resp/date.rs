@@ -15,8 +15,8 @@ const PERIOD: Duration = Duration::from_millis(100);
 /// A smaller change of their date is not worth waking the Redis threads.
 const STEP_MIN_MS: u64 = 100;
 
-/// What the nodes' wall clocks showed at the origin of the process's monotonic clock, if they are heard. A step of this host's wall clock does
-/// not change it, and so is noticed at once.
+/// What the nodes' wall clocks showed at the origin of the process's monotonic clock, once they have been heard. A step of
+/// this host's wall clock does not change it, and so is noticed at once.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MajorityDate {
     at_zero_ms: Option<u64>,
@@ -83,13 +83,12 @@ impl DateObserver {
             Wait::Until(end) if now >= end => Wait::Over,
             wait => wait,
         };
-        let at_zero_ms = unix_ms.and_then(|date| date.checked_sub(millis(now)));
-        let has_changed = match (at_zero_ms, self.reported.at_zero_ms) {
-            (Some(new), Some(old)) => new.abs_diff(old) >= STEP_MIN_MS,
-            (new, old) => new != old,
-        };
+        // The last date stays while no peer is heard, as after a stall or a replacement of the node. The threads go on
+        // serving through other daemons, and the host's clock has not become any more trustworthy.
+        let at_zero_ms = unix_ms?.checked_sub(millis(now))?;
+        let has_changed = self.reported.at_zero_ms.is_none_or(|old| old.abs_diff(at_zero_ms) >= STEP_MIN_MS);
         has_changed.then(|| {
-            self.reported = MajorityDate { at_zero_ms };
+            self.reported = MajorityDate { at_zero_ms: Some(at_zero_ms) };
             self.reported
         })
     }

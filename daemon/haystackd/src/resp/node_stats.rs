@@ -38,6 +38,11 @@ pub(super) struct Sampler {
 }
 
 impl Sampler {
+    /// Makes a sample due. Until its first one, a node tells other daemons that it has no Redis port.
+    pub(super) const fn handle_new_node(&mut self) {
+        self.due = Instant::ZERO;
+    }
+
     /// Gives the node and the pool each other's figures, unless the last sample is recent.
     pub(super) fn sample(&mut self, now: Instant, node: &mut Node, pool: &Pool) {
         if now < self.due {

@@ -100,6 +100,11 @@ impl Observer {
         self.is_current = false;
     }
 
+    /// Forgets the events of the replaced node. `peers` stays, since the threads still have those.
+    pub(super) fn handle_new_node(&mut self) {
+        *self = Self { peers: std::mem::take(&mut self.peers), ..Self::default() };
+    }
+
     pub(super) const fn is_reachable(&self) -> bool {
         self.host.is_some()
     }
