@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use haystack_e2e::process::{Process, TIMEOUT, haystackd, outcome};
-use haystack_e2e::{Place, binary, ports};
+use haystack_e2e::{Cluster, Place, binary, poll, ports};
 use rustix::process::Signal;
 
 /// The arguments that start a single-node cluster.
@@ -153,6 +153,35 @@ fn leave_on_stop_drains_unless_too_few_nodes_remain() {
         err.contains("cannot drain; stopping without moving replicas") && err.contains("ONE MORE STOP"),
         "{err}"
     );
+}
+
+#[test]
+#[ignore = "tests/run e2e"]
+fn a_drain_without_a_majority_ends_at_its_time_limit_or_with_a_second_signal() {
+    let leaving = |within| {
+        let flags = ["--partitions=1", "--leave-on-stop=true", "--leave-within", within];
+        let mut cluster = Cluster::durable(3, &flags);
+        cluster.until_logged("n1", "INFO ready:");
+        ["n2", "n3"].iter().for_each(|name| cluster.kill(name));
+        poll("n1 to lose its leaders", || {
+            let log = cluster.log("n1");
+            (log.rfind("not ready") > log.rfind("INFO ready:")).then_some(())
+        });
+        cluster.signal("n1", "TERM");
+        cluster.until_logged("n1", "leaving: draining replicas");
+        cluster
+    };
+    let mut cluster = leaving("1s");
+    assert_eq!(cluster.until_exit("n1").0, Some(0));
+    assert!(cluster.log("n1").contains("drain timed out"));
+
+    let mut cluster = leaving("1h");
+    // A signal that follows the first too closely counts as its duplicate.
+    poll("the end of the drain", || {
+        cluster.signal("n1", "TERM");
+        cluster.log("n1").contains("no longer waiting for the drain").then_some(())
+    });
+    assert_eq!(cluster.until_exit("n1").0, Some(0));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The replies that Redis clients get while daemons are killed, paused and stopped.
 
+use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
@@ -8,6 +9,7 @@ use std::time::{Duration, Instant};
 use haystack_e2e::linear::{self, Action, Answer, Operation};
 use haystack_e2e::poll;
 use redis::{Commands, Connection};
+use rustix::fs::{CWD, Mode, mkfifoat};
 
 use super::raw::encode;
 use super::{NAMES, Store, TAGS};
@@ -127,7 +129,11 @@ fn an_uncertain_write_is_answered_before_its_daemon_withdraws_and_can_be_resolve
 #[test]
 #[ignore = "tests/run redis"]
 fn a_stopping_daemon_answers_every_command_that_it_applies() {
-    let mut store = Store::start(&["--resp-threads", "3"]);
+    assert_stop_answers_all(Store::start(&["--resp-threads", "3"]));
+}
+
+/// Stops `n1` while its clients increment counters, which must then equal the numbers of their replies.
+fn assert_stop_answers_all(mut store: Store) {
     let keys: Vec<String> = (0..12).map(|client| format!("count{client}")).collect();
     let client = |(client, key): (usize, &String)| {
         let (request, replies) = match client % 4 {
@@ -156,4 +162,59 @@ fn a_stopping_daemon_answers_every_command_that_it_applies() {
     store.cluster.stop("n1");
     let answered: Vec<_> = clients.into_iter().map(|client| Some(client.join().unwrap())).collect();
     assert_eq!(stored(), answered);
+}
+
+/// A durable cluster that has removed `n1`, which is paused. Once it continues, its process replaces its node.
+fn with_removed_node() -> Store {
+    let mut store = Store::start(&["--durable=true", "--resp-threads", "2"]);
+    store.cluster.join("n4");
+    store.cluster.until_logged("n4", "member of the cluster");
+    store.cluster.signal("n1", "STOP");
+    let peer = store.cluster.address("n2");
+    poll("the death of n1", || {
+        store.cluster.json_at("n2", &["members"]).to_string().contains("\"dead\"").then_some(())
+    });
+    store.cluster.order(&["remove", "n1", "--wait", "--connect", &peer]);
+    store
+}
+
+/// Whether a new connection to `from` sees a new connection to `to`, which needs both daemons' nodes.
+fn lists_client(store: &Store, from: usize, to: usize) -> bool {
+    let connect = |at: usize| redis::Client::open(format!("redis://{}", store.ports[at]))?.get_connection();
+    let list = || -> redis::RedisResult<String> {
+        let mut other = connect(to)?;
+        let id: u64 = redis::cmd("CLIENT").arg("ID").query(&mut other)?;
+        redis::cmd("CLIENT").arg("LIST").arg("ID").arg(id).query(&mut connect(from)?)
+    };
+    list().is_ok_and(|lines| lines.contains("laddr"))
+}
+
+#[test]
+#[ignore = "tests/run e2e"]
+fn the_redis_port_follows_a_node_that_its_process_has_replaced() {
+    let store = with_removed_node();
+    store.cluster.signal("n1", "CONT");
+    poll("the new node", || {
+        let log = store.cluster.log("n1");
+        log.split_once("reopening the state directory")?.1.contains("INFO ready:").then_some(())
+    });
+    poll("the clients of n1", || lists_client(&store, 1, 0).then_some(()));
+    poll("the clients of n2", || lists_client(&store, 0, 1).then_some(()));
+    assert_stop_answers_all(store);
+}
+
+#[test]
+#[ignore = "tests/run e2e"]
+fn a_daemon_that_stops_while_it_replaces_its_node_answers_every_command_that_it_applies() {
+    let store = with_removed_node();
+    // Opening the state directory reads this file, and a FIFO waits for a writer.
+    let file = store.cluster.state_dir("n1").join("ceiling");
+    let _ = fs::remove_file(&file);
+    mkfifoat(CWD, &file, Mode::RWXU).unwrap();
+    store.cluster.signal("n1", "CONT");
+    store.cluster.until_logged("n1", "reopening the state directory");
+    // The threads serve through the other daemons, once they have caught up with their pause.
+    let client = redis::Client::open(format!("redis://{}", store.ports[0])).unwrap();
+    poll("service", || client.get_connection().ok()?.incr::<_, _, u64>("probe", 1).ok());
+    assert_stop_answers_all(store);
 }

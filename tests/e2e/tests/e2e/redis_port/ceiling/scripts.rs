@@ -3,6 +3,8 @@
 use std::fs;
 use std::thread;
 
+use haystack_e2e::{poll, signal};
+
 use super::{MIB, NAMES, Store, in_containers, process_mib};
 
 const SMALL: &str =
@@ -98,4 +100,20 @@ fn a_script_takes_stores_and_returns_a_long_value() {
         let reply = redis.call(&["EVAL", "return redis.call('get', KEYS[1])", "1", "k"]);
         assert!(reply.body == value, "{}", reply.line);
     }
+}
+
+#[test]
+#[ignore = "tests/run e2e"]
+fn a_stalled_interpreter_is_replaced() {
+    let store = Store::start_with(1, &["--resp-threads=1", "--resp-timeout=5s"], |_| {});
+    let mut redis = store.raw(0);
+    let mut run = || redis.ask(&["EVAL", SMALL, "1", "small", "7"]);
+    poll("an interpreter", || (run() == ":10").then_some(()));
+    let stalled = store.interpreters();
+    stalled.iter().for_each(|pid| signal(*pid, "STOP"));
+    // The script runs again in a new interpreter, unless its command has timed out by then.
+    poll("a new interpreter", || (run() == ":10").then_some(()));
+    poll("the interpreter's end", || {
+        stalled.iter().any(|pid| !store.interpreters().contains(pid)).then_some(())
+    });
 }
