@@ -30,7 +30,12 @@ pub fn redis_program() -> OsString {
     std::env::var_os("HAYSTACK_REDIS_SERVER").unwrap_or("/usr/bin/redis-server".into())
 }
 
-/// Builds the command of that server, which saves nothing.
+/// The server of Valkey 9, which tests/scripts/servers.sh installs.
+pub fn valkey_program() -> OsString {
+    std::env::var_os("HAYSTACK_VALKEY_9").expect("HAYSTACK_VALKEY_9 must name a valkey-server")
+}
+
+/// Builds the command of [`redis_program`], which saves nothing.
 pub fn redis_server(address: &str) -> Command {
     redis_server_of(redis_program(), address)
 }

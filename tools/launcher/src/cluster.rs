@@ -304,6 +304,12 @@ impl Cluster {
         process.wait().unwrap();
     }
 
+    /// Kills a daemon for good, so that [`Cluster::start_all`] does not start it again.
+    pub fn discard(&mut self, name: &str) {
+        self.kill(name);
+        self.daemons.remove(name);
+    }
+
     /// Sends SIGTERM to a daemon, and asserts that it exits successfully.
     pub fn stop(&mut self, name: &str) {
         let mut process = self.daemons.get_mut(name).unwrap().process.take().unwrap();
@@ -339,6 +345,11 @@ impl Cluster {
             Some(key) => options.keys(KeyRing::from_file_text(key).unwrap()),
             None => options,
         }
+    }
+
+    /// The file with the cluster key.
+    pub fn key_file(&self) -> PathBuf {
+        self.dir.path().join("cluster.key")
     }
 
     /// The text of a client key with these rights.
@@ -398,7 +409,7 @@ impl Cluster {
     pub fn ctl_command(&self, args: &[&str]) -> Command {
         let mut command = ctl_command(&self.addresses().join(","), args);
         if self.key.is_some() {
-            command.arg("--key-file").arg(self.dir.path().join("cluster.key"));
+            command.arg("--key-file").arg(self.key_file());
         }
         command
     }

@@ -26,4 +26,5 @@ mod rolling_restart;
 mod second_cluster;
 mod smoke;
 mod upgrade;
+mod used_cluster;
 mod views;

@@ -14,10 +14,10 @@ mod connection_limit;
 mod contention;
 mod databases;
 mod diagnosis;
-mod differential;
+pub(crate) mod differential;
 mod field_expiry;
 mod flushes;
-mod grants;
+pub(crate) mod grants;
 mod host_password;
 mod library;
 mod limits;
@@ -40,18 +40,18 @@ use std::net::SocketAddr;
 use haystack_e2e::{Cluster, Timing, poll, ports};
 use raw::Raw;
 
-const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+pub(crate) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// One hash tag for each of four partitions.
-const TAGS: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
+pub(crate) const TAGS: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
 
-fn reserve_address() -> SocketAddr {
+pub(crate) fn reserve_address() -> SocketAddr {
     ports::address().parse().unwrap()
 }
 
 /// A cluster in which every daemon holds all four partitions. The first three daemons have a Redis port.
-struct Store {
-    cluster: Cluster,
-    ports: [SocketAddr; 3],
+pub(crate) struct Store {
+    pub(crate) cluster: Cluster,
+    pub(crate) ports: [SocketAddr; 3],
 }
 
 impl Store {
@@ -80,7 +80,7 @@ impl Store {
         Self { cluster, ports }
     }
 
-    fn raw(&self, daemon: usize) -> Raw {
+    pub(crate) fn raw(&self, daemon: usize) -> Raw {
         raw::open(self.ports[daemon])
     }
 

@@ -1,9 +1,10 @@
 //! The same requests get the same replies from a cluster and from a real server.
 //!
 //! `HAYSTACK_REDIS_SERVER` overrides the reference server (default `redis-server`), and `HAYSTACK_REDIS_SEEDS` the
-//! number of random seeds.
+//! number of random seeds. A comparison takes the cluster as an argument, and `differential/comparisons.rs` lists them all.
 
 mod collections;
+pub(crate) mod comparisons;
 mod counters;
 mod field_expiry;
 mod inspection;
@@ -88,8 +89,8 @@ fn agree(command: &Words, ours: &Frame, theirs: &Frame) -> bool {
 }
 
 /// Two connections to different daemons, and two to the real server.
-struct Pair {
-    store: Store,
+struct Pair<'a> {
+    store: &'a Store,
     server: (Child, std::net::SocketAddr),
     connections: Vec<[Raw; 2]>,
     /// The commands of each connection's transaction.
@@ -100,13 +101,13 @@ struct Pair {
     normalize: fn(&Words, &mut Frame),
 }
 
-impl Pair {
-    fn start() -> Self {
-        Self::with(haystack_e2e::redis_server)
+impl<'a> Pair<'a> {
+    fn start(store: &'a Store) -> Self {
+        Self::with(store, haystack_e2e::redis_server)
     }
 
     /// Compares with the server that `command` starts at an address.
-    fn with(command: impl FnOnce(&str) -> Command) -> Self {
+    fn with(store: &'a Store, command: impl FnOnce(&str) -> Command) -> Self {
         let addr = reserve_address();
         let child = command(&addr.to_string())
             // The locale decides the order of SORT with ALPHA.
@@ -114,7 +115,6 @@ impl Pair {
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        let store = Store::start(&[]);
         let queued = Default::default();
         Self {
             store,
@@ -189,7 +189,7 @@ impl Pair {
     }
 }
 
-impl Drop for Pair {
+impl Drop for Pair<'_> {
     fn drop(&mut self) {
         let _ = self.server.0.kill();
         let _ = self.server.0.wait();
@@ -290,11 +290,9 @@ impl Generator {
     }
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs redis-server"]
 #[expect(clippy::disallowed_methods, reason = "both servers convert absolute times by the wall clock")]
-fn random_commands_get_the_replies_of_a_real_server() {
-    let mut pair = Pair::start();
+fn random_commands_get_the_replies_of_a_real_server(store: &Store) {
+    let mut pair = Pair::start(store);
     let mut differences = Vec::new();
     let is_valkey = raw::open(pair.server.1).ask(&["delifeq", "a", "b"]) == ":0";
     let data = if is_valkey { format!("{DATA},{VALKEY_DATA}") } else { DATA.to_owned() };
@@ -313,10 +311,8 @@ fn random_commands_get_the_replies_of_a_real_server() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs redis-server"]
-fn chosen_commands_and_scripts_get_the_replies_of_a_real_server() {
-    let mut pair = Pair::start();
+fn chosen_commands_and_scripts_get_the_replies_of_a_real_server(store: &Store) {
+    let mut pair = Pair::start(store);
     let mut differences = Vec::new();
     for protocol in ["2", "3"] {
         pair.reset(protocol);

@@ -34,12 +34,12 @@ fn key_of(store: &Store, dir: &Path, name: &str) -> String {
     reply["key"].as_str().unwrap_or_else(|| panic!("{reply}")).to_owned()
 }
 
-fn connect(store: &Store, key: &str) -> BlockingClient {
+pub(crate) fn connect(store: &Store, key: &str) -> BlockingClient {
     BlockingClient::connect(store.cluster.client().keys(KeyRing::from_file_text(key).unwrap())).unwrap()
 }
 
 #[track_caller]
-fn denial<T: std::fmt::Debug>(result: Result<T, ClientError>) -> String {
+pub(crate) fn denial<T: std::fmt::Debug>(result: Result<T, ClientError>) -> String {
     match result {
         Err(ClientError::Request(Error::Refused(Refusal::Denied(denial)))) => denial.to_string(),
         other => panic!("{other:?}"),

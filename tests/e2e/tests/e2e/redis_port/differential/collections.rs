@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use haystack_wire::rng::Rng;
 
 use super::super::raw::{self, Frame, encode};
-use super::{DATA, Generator, JUNK, Pair, WRAPPERS, Words, lines, seeds};
+use super::{DATA, Generator, JUNK, Pair, Store, WRAPPERS, Words, lines, seeds};
 
 pub(super) const TEMPLATES: &str = include_str!("templates.txt");
 /// The commands that would wait outside a transaction.
@@ -104,8 +104,8 @@ pub(super) fn normalize(command: &Words, frame: &mut Frame) {
     frame.items = groups.concat();
 }
 
-fn start() -> Pair {
-    let mut pair = Pair::start();
+fn start(store: &Store) -> Pair<'_> {
+    let mut pair = Pair::start(store);
     let is_old = raw::open(pair.server.1).ask(&["info", "server"]).contains("redis_version:7.0");
     pair.normalize = if is_old { normalize_before_7_2 } else { normalize };
     pair
@@ -240,20 +240,16 @@ impl Grammar {
     }
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs redis-server"]
-fn random_commands_on_collections_get_the_replies_of_a_real_server() {
-    compare_random_commands(16, |_| true);
+pub(super) fn random_commands_on_collections_get_the_replies_of_a_real_server(store: &Store) {
+    compare_random_commands(store, 16, |_| true);
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs redis-server"]
-fn random_commands_on_streams_get_the_replies_of_a_real_server() {
-    compare_random_commands(8, |template| template.trim_start_matches('!').starts_with('x'));
+pub(super) fn random_commands_on_streams_get_the_replies_of_a_real_server(store: &Store) {
+    compare_random_commands(store, 8, |template| template.trim_start_matches('!').starts_with('x'));
 }
 
-fn compare_random_commands(count: u64, is_chosen: fn(&&str) -> bool) {
-    let mut pair = start();
+fn compare_random_commands(store: &Store, count: u64, is_chosen: fn(&&str) -> bool) {
+    let mut pair = start(store);
     let mut differences = Vec::new();
     for seed in seeds(count) {
         pair.reset(if seed % 2 == 0 { "2" } else { "3" });
@@ -268,10 +264,8 @@ fn compare_random_commands(count: u64, is_chosen: fn(&&str) -> bool) {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs redis-server"]
-fn every_command_treats_a_key_of_every_type_as_a_real_server_does() {
-    let mut pair = start();
+pub(super) fn every_command_treats_a_key_of_every_type_as_a_real_server_does(store: &Store) {
+    let mut pair = start(store);
     let mut grammar = Grammar::new(0, TEMPLATES);
     let mut differences = Vec::new();
     pair.reset("2");

@@ -1,6 +1,6 @@
 //! HyperLogLog counters have the bytes and the estimates that Redis gives them, in both encodings.
 
-use super::{Pair, Words, encode};
+use super::{Pair, Store, Words, encode};
 
 fn compare(pair: &mut Pair, at: usize, commands: &str) {
     let commands: Vec<Words> =
@@ -9,10 +9,8 @@ fn compare(pair: &mut Pair, at: usize, commands: &str) {
     pair.compare(at, &commands, &bytes).unwrap_or_else(|difference| panic!("{difference:.500}"));
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs redis-server"]
-fn counters_grow_and_merge_byte_for_byte_as_in_a_real_server() {
-    let mut pair = Pair::start();
+pub(super) fn counters_grow_and_merge_byte_for_byte_as_in_a_real_server(store: &Store) {
+    let mut pair = Pair::start(store);
     pair.reset("2");
     let mut added = 0;
     // A counter becomes dense at about 1,650 elements. The lengths of the elements cover each tail of the hash.

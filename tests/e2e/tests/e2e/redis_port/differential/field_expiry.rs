@@ -2,7 +2,7 @@
 
 use super::super::raw::Frame;
 use super::collections::{self, Grammar, compare, name_of, transaction, words};
-use super::{Pair, Words, pubsub, seeds, valkey};
+use super::{Pair, Store, Words, pubsub, seeds, valkey};
 
 pub(super) const TEMPLATES: &str = include_str!("field_expiry.txt");
 /// The earliest date in the templates, in seconds.
@@ -52,10 +52,8 @@ fn run(grammar: &mut Grammar, pair: &mut Pair, len: usize) -> Result<(), String>
     compare(pair, 0, &["select 1", "hgetall h2", &moved].map(words))
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs Valkey 9"]
-fn random_commands_on_deadlines_of_fields_get_the_replies_of_valkey() {
-    let mut pair = valkey::start();
+pub(super) fn random_commands_on_deadlines_of_fields_get_the_replies_of_valkey(store: &Store) {
+    let mut pair = valkey::start(store);
     pair.normalize = normalize;
     let mut differences = Vec::new();
     for seed in seeds(12) {
@@ -70,8 +68,6 @@ fn random_commands_on_deadlines_of_fields_get_the_replies_of_valkey() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs Valkey 9"]
-fn commands_on_deadlines_of_fields_have_the_notifications_of_valkey() {
-    pubsub::compare_messages(&mut valkey::start(), include_str!("field_expiry_events.txt"));
+pub(super) fn commands_on_deadlines_of_fields_have_the_notifications_of_valkey(store: &Store) {
+    pubsub::compare_messages(&mut valkey::start(store), include_str!("field_expiry_events.txt"));
 }

@@ -2,7 +2,7 @@
 
 use super::super::raw::Frame;
 use super::collections::{Grammar, compare, transaction, words};
-use super::{Words, seeds, valkey};
+use super::{Store, Words, seeds, valkey};
 
 /// In the format of templates.txt. No connection is as old as any `AGE`.
 const TEMPLATES: &str = "\
@@ -25,10 +25,8 @@ fn normalize(_: &Words, frame: &mut Frame) {
     remove_flag(frame);
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs Valkey 9"]
-fn questions_about_users_clients_and_idle_keys_get_the_replies_of_valkey() {
-    let mut pair = valkey::start();
+pub(super) fn questions_about_users_clients_and_idle_keys_get_the_replies_of_valkey(store: &Store) {
+    let mut pair = valkey::start(store);
     pair.normalize = normalize;
     for seed in seeds(2) {
         pair.reset(if seed % 2 == 0 { "2" } else { "3" });

@@ -65,10 +65,8 @@ fn encode_all(commands: &[Words]) -> Vec<u8> {
     commands.iter().flat_map(|words| encode(words)).collect()
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs redis-server"]
-fn parts_of_long_strings_are_as_in_a_real_server() {
-    let mut pair = Pair::start();
+pub(super) fn parts_of_long_strings_are_as_in_a_real_server(store: &Store) {
+    let mut pair = Pair::start(store);
     let mut rng = Rng::from_u64(1);
     // The first strings outgrow the length up to which they are read whole.
     for len in [16_350, 100_000] {

@@ -1,6 +1,6 @@
 //! Pub/sub, where a command can cause any number of replies on any connection.
 
-use super::{Pair, Raw, lines};
+use super::{Pair, Raw, Store, lines};
 
 /// Sends commands and a `PING`, and returns everything that arrives before the answer to that `PING`.
 fn exchange(redis: &mut Raw, commands: &str) -> Vec<String> {
@@ -11,10 +11,8 @@ fn exchange(redis: &mut Raw, commands: &str) -> Vec<String> {
     frames.take_while(|frame| !frame.ends_with("end-of-line")).map(shorten).collect()
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs redis-server"]
-fn subscribers_and_publishers_get_the_replies_of_a_real_server() {
-    compare_messages(&mut Pair::start(), include_str!("pubsub.txt"));
+pub(super) fn subscribers_and_publishers_get_the_replies_of_a_real_server(store: &Store) {
+    compare_messages(&mut Pair::start(store), include_str!("pubsub.txt"));
 }
 
 /// Runs the lines of a file, and checks that both connections receive the same from both servers.

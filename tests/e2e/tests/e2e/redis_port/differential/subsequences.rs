@@ -4,7 +4,7 @@ use haystack_wire::rng::Rng;
 
 use super::super::raw::Frame;
 use super::collections::{Grammar, compare, transaction, words};
-use super::{Pair, Words, seeds, valkey};
+use super::{Pair, Store, Words, seeds, valkey};
 
 /// In the format of templates.txt.
 const TEMPLATES: &str = "\
@@ -57,10 +57,8 @@ fn run(seed: u64, pair: &mut Pair) -> Result<(), String> {
     Ok(())
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs Valkey 9"]
-fn random_strings_have_the_subsequences_and_matches_of_valkey() {
-    let mut pair = valkey::start();
+pub(super) fn random_strings_have_the_subsequences_and_matches_of_valkey(store: &Store) {
+    let mut pair = valkey::start(store);
     pair.normalize = normalize;
     let mut differences = Vec::new();
     for seed in seeds(12) {
@@ -71,10 +69,8 @@ fn random_strings_have_the_subsequences_and_matches_of_valkey() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs Valkey 9"]
-fn the_largest_strings_are_those_of_valkey() {
-    let mut pair = valkey::start();
+pub(super) fn the_largest_strings_are_those_of_valkey(store: &Store) {
+    let mut pair = valkey::start(store);
     pair.reset("3");
     let script = "eval return(redis.pcall(unpack(ARGV))) 0 lcs a b idx";
     let calls = ["setrange a 16382 x", "setrange b 8190 x", script, "append b x", "lcs a b len", script];

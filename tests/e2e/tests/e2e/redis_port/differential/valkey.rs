@@ -1,12 +1,13 @@
 //! The commands that Debian's Redis lacks or answers differently, compared with the server in `HAYSTACK_VALKEY_9`.
 
-mod functions;
+pub(super) mod functions;
 
+use haystack_e2e::{redis_server_of, valkey_program};
 use haystack_wire::rng::Rng;
 
 use super::super::raw::Frame;
 use super::collections::{self, Grammar, compare, name_of, transaction, words};
-use super::{Pair, Words, pubsub, seeds};
+use super::{Pair, Store, Words, pubsub, seeds};
 
 pub(super) const TEMPLATES: &str = include_str!("valkey.txt");
 const LATITUDE_MAX: f64 = 85.051_128_78;
@@ -14,13 +15,8 @@ const METERS_PER_DEGREE: f64 = 111_000.0;
 /// The choices that a seed draws for each placeholder. Members share them, so that many distances are equal.
 const CHOICES: usize = 120;
 
-pub(super) fn start() -> Pair {
-    let program = std::env::var_os("HAYSTACK_VALKEY_9").expect("HAYSTACK_VALKEY_9 must name a valkey-server");
-    let mut pair = Pair::with(|addr| {
-        let mut server = haystack_e2e::process::command(program);
-        server.args(haystack_e2e::redis_server(addr).get_args());
-        server
-    });
+pub(super) fn start(store: &Store) -> Pair<'_> {
+    let mut pair = Pair::with(store, |addr| redis_server_of(valkey_program(), addr));
     pair.normalize = normalize;
     pair
 }
@@ -151,10 +147,8 @@ fn run(grammar: &mut Grammar, pair: &mut Pair, members: usize) -> Result<(), Str
     compare(pair, 0, &contents)
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs Valkey 9"]
-fn random_geospatial_and_newer_commands_get_the_replies_of_valkey() {
-    let mut pair = start();
+pub(super) fn random_geospatial_and_newer_commands_get_the_replies_of_valkey(store: &Store) {
+    let mut pair = start(store);
     let mut differences = Vec::new();
     for seed in seeds(14) {
         pair.reset(if seed % 2 == 0 { "2" } else { "3" });
@@ -169,10 +163,8 @@ fn random_geospatial_and_newer_commands_get_the_replies_of_valkey() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs Valkey 9"]
-fn geospatial_and_newer_commands_have_the_keys_and_notifications_of_valkey() {
-    let mut pair = start();
+pub(super) fn geospatial_and_newer_commands_have_the_keys_and_notifications_of_valkey(store: &Store) {
+    let mut pair = start(store);
     pair.reset("2");
     let calls = [
         "geoadd g 0 0 a",

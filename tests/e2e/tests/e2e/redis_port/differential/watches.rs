@@ -3,7 +3,7 @@
 use haystack_e2e::poll;
 
 use super::super::raw::{self, Raw};
-use super::Pair;
+use super::{Pair, Store};
 
 /// Commands that precede `WATCH k`, commands that follow it, and whether those abort `EXEC`.
 const CASES: &[(&str, &str, bool)] = &[
@@ -68,10 +68,8 @@ fn aborts(watcher: &mut Raw, before: &str, act: impl FnOnce()) -> bool {
     }
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs redis-server"]
-fn watch_notices_changes_that_are_undone() {
-    let pair = Pair::start();
+pub(super) fn watch_notices_changes_that_are_undone(store: &Store) {
+    let pair = Pair::start(store);
     let [first, second, _] = pair.store.ports;
     for (name, own, other) in [("reference", pair.server.1, pair.server.1), ("cluster", first, second)] {
         let [watcher, writer, consumer] = &mut [own, other, other].map(raw::open);

@@ -3,7 +3,7 @@
 use haystack_wire::rng::Rng;
 
 use super::super::collections::{compare, transaction, words};
-use super::{Frame, Pair, Words, seeds, start};
+use super::{Frame, Pair, Store, Words, seeds, start};
 
 const HEADERS: &str = "x|#!lua|#!lua\n|#!js name=a\n|#! name=a\n|#!lua name=a name=b\n|#!lua flags=no-writes\n|\
     #!lua name=a-b\n|#!lua name=\n|#!lua name=\"b\n|#!LUA NAME=\"b\"\n|#!lua  name=c\r\n";
@@ -95,10 +95,8 @@ fn run(random: &mut Random, pair: &mut Pair) -> Result<(), String> {
     compare(pair, 1, &["function list withcode", "mget k j", "command getkeys fcall_ro f 2 k j a"].map(words))
 }
 
-#[test]
-#[ignore = "tests/run e2e: needs Valkey 9"]
-fn random_functions_get_the_replies_of_valkey() {
-    let mut pair = start();
+pub(in super::super) fn random_functions_get_the_replies_of_valkey(store: &Store) {
+    let mut pair = start(store);
     pair.normalize = normalize;
     let mut differences = Vec::new();
     for seed in seeds(8) {

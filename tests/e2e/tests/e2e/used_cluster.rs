@@ -1,0 +1,134 @@
+//! A cluster that has been through a [`life`] behaves like a new one with the same partitions.
+//!
+//! The life is expensive, so one test runs all checks, each on both clusters, and reports all their failures.
+
+mod contents;
+mod deadlines;
+mod life;
+mod pipelines;
+mod users;
+
+use std::fmt::Debug;
+use std::panic::{self, AssertUnwindSafe};
+use std::process::Command;
+use std::thread;
+
+use haystack_client::BlockingClient;
+use haystack_e2e::process::TIMEOUT;
+
+use crate::redis_port::Store;
+use crate::redis_port::differential::comparisons;
+use crate::smoke;
+
+/// A cluster under test, with what it was given to keep.
+struct Subject {
+    store: Store,
+    users: [users::User; 2],
+    contents: Vec<contents::Contents>,
+    /// The deadlines that were set at the cluster's beginning.
+    deadlines: Vec<deadlines::Deadline>,
+    /// The splits and restarts since then.
+    interruptions: i64,
+}
+
+impl Subject {
+    fn client(&self) -> BlockingClient {
+        BlockingClient::connect(self.store.cluster.client()).unwrap()
+    }
+
+    fn ctl(&self, args: &[&str]) -> Command {
+        self.store.cluster.ctl_command(&[&["--timeout", &TIMEOUT.as_secs().to_string()], args].concat())
+    }
+}
+
+/// The start of the message with which a check reports a fault that is yet to be fixed.
+const KNOWN_FAULT: &str = "known fault: ";
+
+/// How a check must end on one cluster.
+#[derive(Clone, Copy)]
+enum Expected {
+    Success,
+    /// A panic whose message starts with [`KNOWN_FAULT`], as with `#[should_panic]`.
+    KnownFault,
+}
+
+/// Runs checks on the used and the new cluster, and collects their failures.
+struct Examination {
+    subjects: [(&'static str, Subject); 2],
+    failures: Vec<String>,
+}
+
+impl Examination {
+    /// Runs a check that must succeed on both clusters, with equal results.
+    fn check<T: PartialEq + Send + Debug>(&mut self, name: &str, check: impl Fn(&Subject) -> T + Sync) {
+        self.expect(name, [Expected::Success; 2], check);
+    }
+
+    /// Like [`Self::check`], with the expected end on the used cluster and that on the new one.
+    fn expect<T: PartialEq + Send + Debug>(
+        &mut self,
+        name: &str,
+        expected: [Expected; 2],
+        check: impl Fn(&Subject) -> T + Sync,
+    ) {
+        let outcomes = thread::scope(|scope| {
+            let threads =
+                self.subjects.each_ref().map(|(_, subject)| scope.spawn(|| outcome(|| check(subject))));
+            threads.map(|thread| thread.join().unwrap())
+        });
+        println!("{name}: {:.300}", format!("{outcomes:?}"));
+        for (((cluster, _), expected), outcome) in self.subjects.iter().zip(expected).zip(&outcomes) {
+            let failure = match (expected, outcome) {
+                (Expected::Success, Ok(_)) => continue,
+                (Expected::KnownFault, Err(message)) if message.starts_with(KNOWN_FAULT) => continue,
+                (Expected::KnownFault, Ok(_)) => "the known fault is gone, so expect success",
+                (_, Err(message)) => message,
+            };
+            self.failures.push(format!("{name}, on the {cluster} cluster: {failure:.2000}"));
+        }
+        if let [Ok(used), Ok(new)] = outcomes
+            && used != new
+        {
+            self.failures.push(format!("{name} differs\n  used: {used:?}\n  new:  {new:?}"));
+        }
+    }
+}
+
+/// The result of a check, or the message of its panic.
+fn outcome<T>(check: impl FnOnce() -> T) -> Result<T, String> {
+    panic::catch_unwind(AssertUnwindSafe(check)).map_err(|payload| {
+        let literal = payload.downcast_ref::<&str>().map(|message| (*message).to_owned());
+        literal.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_default()
+    })
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server and Valkey 9"]
+fn used_cluster_behaves_like_a_new_one() {
+    use Expected::{KnownFault, Success};
+
+    let used = life::used();
+    let new = life::new_like(&used);
+    let mut both = Examination { subjects: [("used", used), ("new", new)], failures: Vec::new() };
+
+    both.check("stored data", contents::check_all);
+    both.check("native commands", |subject| smoke::check_exit_statuses(&|args| subject.ctl(args)));
+    both.check("native values", |subject| {
+        smoke::check_binary_value(&|args| subject.ctl(args), &subject.store.cluster.addresses());
+    });
+    both.check("confined users", users::check_native);
+    both.check("the date", deadlines::check_date);
+    both.check("new deadlines", deadlines::check_new);
+    both.check("expiry", deadlines::check_expiry);
+    both.check("old deadlines", deadlines::check_old);
+    both.expect("old deadlines like new ones", [KnownFault, Success], deadlines::check_old_like_new);
+    both.check("log entries per pipeline", pipelines::count_entries);
+    both.expect("pipelines under a watcher", [KnownFault; 2], pipelines::check_under_watcher);
+    both.expect("pipelines after a watcher", [KnownFault; 2], pipelines::check_after_watcher);
+    // The comparisons delete all keys, so they follow the checks that need the large store.
+    for (name, comparison) in comparisons::ALL {
+        both.check(name, |subject| comparison(&subject.store));
+    }
+
+    assert!(both.failures.is_empty(), "{} failures:\n\n{}", both.failures.len(), both.failures.join("\n\n"));
+}
