@@ -42,6 +42,7 @@ fn large_requests_and_replies_keep_their_place_in_a_pipeline() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_long_step_of_the_bulk_lane_fails_none_of_its_requests() {
     let store = Settings::default().start();
     let redis = &mut store.raw(0);
