@@ -103,6 +103,11 @@ impl Reservations {
         self.0.write().reclaim(gateway, slow_bytes)
     }
 
+    /// Notes that a holder has been computing. It has changed no reservation meanwhile, but it has not stalled.
+    pub(crate) fn note_progress(&self) {
+        self.0.write().note_progress();
+    }
+
     /// Whether more memory is in use than the budget allows.
     pub(crate) fn is_overcommitted(&self) -> bool {
         self.0.read().memory.deficit() > 0

@@ -104,6 +104,8 @@ impl Gateway {
         let excused_from = since + BULK_STEP_MAX;
         let delay = (excused_from < now && self.is_bulk_lane()).then(|| now - excused_from)?;
         self.shared.backend.postpone_deadlines(since, delay);
+        self.shared.executor.excuse_silence(delay);
+        self.shared.pool.reservations.note_progress();
         Some(delay)
     }
 

@@ -116,6 +116,11 @@ impl Executor {
         owner
     }
 
+    /// Keeps a long step of the lane from being taken for a deadlock of its transactions.
+    pub(crate) fn excuse_silence(&mut self, delay: Duration) {
+        self.txns.running.values_mut().for_each(|txn| txn.latch.excuse_silence(delay));
+    }
+
     /// Starts the units, and continues the transactions, whose memory is available. Ends the waits that must end.
     pub(super) fn retry_reservations(&mut self, backend: &mut Backend) {
         if self.bulk.retry_at.take_if(|at| *at <= backend.now).is_none() {

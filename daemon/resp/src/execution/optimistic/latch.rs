@@ -60,6 +60,11 @@ impl Latch {
         self.silent_since.is_some_and(|since| since + timeout <= now)
     }
 
+    /// Discounts time in which the gateway's own work has kept it from reading answers.
+    pub(in crate::execution) fn excuse_silence(&mut self, delay: Duration) {
+        self.silent_since = self.silent_since.map(|since| since + delay);
+    }
+
     /// Renews a renewable latch if that is due. A latch outlasts several lost renewals.
     pub(super) fn renew(&mut self, cx: &mut Context<'_>) {
         let Some(latch) = self.id.filter(|_| !self.granted.is_empty() && self.renew_at <= cx.now) else {

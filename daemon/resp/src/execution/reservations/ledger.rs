@@ -43,7 +43,7 @@ struct Waiter {
     /// The size that the holder needs, and the size that it waits for, which includes what it expects to need.
     least: usize,
     wanted: usize,
-    /// Times on the clock of the holder's own thread, which its next review sets.
+    /// When the wait began, and when others last made progress. The holder's next review sets them.
     since: Option<Instant>,
     progress_at: Option<Instant>,
     is_urgent: bool,
@@ -228,6 +228,10 @@ impl Ledger {
             }
         }
         true
+    }
+
+    pub(super) fn note_progress(&mut self) {
+        self.waiters.values_mut().for_each(|waiter| waiter.progress_at = None);
     }
 
     pub(super) fn review(&mut self, now: Instant, number: u64) -> Wait {
