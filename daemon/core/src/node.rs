@@ -340,6 +340,11 @@ impl Node {
         self.control.cluster().checkups().health.fitness()
     }
 
+    /// Whether the failure detector suspects a peer. That also ends without an event, if it stops monitoring the peer.
+    pub fn suspects(&self, node: NodeId) -> bool {
+        self.control.cluster().membership().suspects(node)
+    }
+
     /// The linked peers that have stopped serving Redis clients, or whose certificates those reject, in the order of their IDs.
     pub fn withdrawn_peers(&self) -> impl Iterator<Item = NodeId> {
         self.control.cluster().primary().withdrawn()

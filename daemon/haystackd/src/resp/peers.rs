@@ -87,22 +87,15 @@ fn endpoint(member: &Member, tag: &str) -> Option<Endpoint> {
 
 impl Observer {
     pub(super) fn handle_event(&mut self, event: &Event) {
-        match event {
-            Event::Leader { .. } | Event::View(_) | Event::Cluster(ClusterEvent::View { .. }) => return,
-            Event::Cluster(ClusterEvent::Suspect { node }) => self.suspects.extend([*node]),
-            Event::Cluster(
-                ClusterEvent::Restore { node } | ClusterEvent::Dead { node } | ClusterEvent::Left { node },
-            ) => {
-                self.suspects.remove(node);
-            }
-            _ => {}
-        }
-        self.is_current = false;
+        self.is_current &= matches!(
+            event,
+            Event::Leader { .. } | Event::View(_) | Event::Cluster(ClusterEvent::View { .. })
+        );
     }
 
-    /// Forgets the events of the replaced node. `peers` stays, since the threads still have those.
-    pub(super) fn handle_new_node(&mut self) {
-        *self = Self { peers: std::mem::take(&mut self.peers), ..Self::default() };
+    /// Notes that the node was replaced by one that has other members.
+    pub(super) const fn handle_new_node(&mut self) {
+        self.is_current = false;
     }
 
     pub(super) const fn is_reachable(&self) -> bool {
@@ -123,6 +116,7 @@ impl Observer {
         let epoch = node.map().map(|map| map.epoch);
         if self.is_current
             && self.epoch == epoch
+            && self.suspects.iter().all(|peer| node.suspects(*peer))
             && self.primary == node.sentinel_primary()
             && node.withdrawn_peers().eq(self.withdrawn.iter().copied())
         {
@@ -130,6 +124,7 @@ impl Observer {
         }
         self.is_current = true;
         self.epoch = epoch;
+        self.suspects = node.members().map(|it| it.node).filter(|peer| node.suspects(*peer)).collect();
         self.primary = node.sentinel_primary();
         self.withdrawn = node.withdrawn_peers().collect();
         let own = node.members().next().filter(|it| is_reachable(it));

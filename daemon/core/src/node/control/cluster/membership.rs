@@ -62,6 +62,10 @@ impl Membership {
         self.detector.set_peers(now, peers.into_iter());
     }
 
+    pub(in crate::node) fn suspects(&self, node: NodeId) -> bool {
+        self.detector.suspects(node)
+    }
+
     pub(super) fn watches(&self, node: NodeId) -> bool {
         self.detector.watches(node)
     }
