@@ -188,7 +188,7 @@ fn upgrade_finalize_is_suggested_only_if_all_nodes_report_support_for_a_higher_l
 fn a_level_below_the_oldest_is_a_problem_once_a_node_has_this_release() {
     let old = Condition::healthy(Level::OLDEST);
     for (level, remedy) in [(3, "run `haystackctl upgrade finalize`"), (8, "the nodes raise it")] {
-        assert_eq!(judge(&with(level, &[old, old, old])).health, Health::Ok);
+        assert_eq!(judge(&with(level, &[old, old, old])).health == Health::Ok, level == 8);
         let mut view = with(level, &[old, old, old]);
         env!("CARGO_PKG_VERSION").clone_into(&mut view.base.version);
         for problems in [judge(&view).problems, missing(&view), before_restart(&view, &Plans::default())] {
