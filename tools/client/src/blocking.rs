@@ -261,7 +261,7 @@ impl Connection {
     /// Sends a maintenance request to `target`, once.
     ///
     /// # Errors
-    /// As [`admin`](Self::admin). A node whose release predates feature levels never responds.
+    /// As [`admin`](Self::admin).
     pub fn maintain(&mut self, target: AdminTarget, request: Maintenance) -> Result<AdminReply, Error> {
         self.driver().admin(target, Control::Maintain(request))
     }

@@ -47,7 +47,7 @@ impl Names {
             });
             all.push(Name { text, known });
         }
-        let names = Self { all, lookup, next: Instant::ZERO + PAUSE, under_way: None };
+        let names = Self { all, lookup, next: super::now() + PAUSE, under_way: None };
         if names.addresses().is_empty() { Err(failure) } else { Ok(names) }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client_core::{Error, FEATURE_LEVEL_TOO_LOW, Ticket};
 use haystack_wire::message::client::Refusal;
-use haystack_wire::message::data::{Failure, TRANSACTION_BYTES_MAX};
+use haystack_wire::message::data::Failure;
 use haystack_wire::message::rows::Type;
 use thiserror::Error;
 
@@ -50,8 +50,7 @@ pub enum ClientError {
     },
     /// The values that a transaction reads and writes are too large together. Nothing was changed.
     #[error(
-        "the transaction reads more than {DOWNLOAD_LIMIT} bytes, or reads and writes more than \
-         {TRANSACTION_BYTES_MAX} before `haystackctl upgrade finalize`: split it, or compare versions instead of values"
+        "the transaction reads more than {DOWNLOAD_LIMIT} bytes: split it, or compare versions instead of values"
     )]
     TooLarge,
     /// The call's timeout passed while it waited for earlier calls of this client. It was not sent.

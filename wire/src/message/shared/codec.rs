@@ -30,8 +30,7 @@ pub(in crate::message) const NAMED_SETTINGS: Many<Pair<Text, Amount>> =
     Many::of(SETTINGS_LIMIT, 2, NAMED_NUMBER);
 const HASHES: Many<Text> = Many::of(2, 1, Text(SECRET_LIMIT));
 const PREFIXES: Many<Blob> = Many::of(MESSAGE_LIMIT, 1, Blob(KEY_LIMIT));
-/// The bit beside a user's rights which says that its databases and its key follow the prefixes. The previous release rejects
-/// it, and so never takes a confined user for one with all databases.
+/// The bit beside a user's rights which says that its databases and its key follow the prefixes.
 const HAS_GRANTS: u8 = 8;
 const KEY_IDS: Many<Raw> = Many::of(2, size_of::<KeyId>(), Raw);
 

@@ -5,8 +5,7 @@
 //! evictable bytes is *cold*, and each partition evicts in proportion to its cold bytes. The leaders arrive at about the same
 //! shares without coordinating. An error corrects itself, since a partition that evicts too little grows colder.
 //!
-//! Bytes of unknown age are left to their own leaders, which free the same fraction of them. That is the case for other
-//! leaders' partitions until an upgrade is finalized.
+//! Bytes of unknown age are left to their own leaders, which free the same fraction of them.
 //!
 //! The coldest partition may be unable to evict, for example without a majority. A partition that evicts nothing while
 //! writes wait is therefore *stalled*, and the cold sixteenth is found among the others.

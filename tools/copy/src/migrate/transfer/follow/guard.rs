@@ -54,7 +54,6 @@ pub(super) struct Guard {
     databases: BTreeSet<Database>,
     /// The databases that had keys before the import.
     pub(super) occupied: BTreeSet<Database>,
-    /// `None` if the cluster's feature level lets no field expire.
     shrinks: Shrinks,
     /// The origins of hashes with deadlines in the occupied databases, by a hash of the key. Once such a hash has lost a
     /// field, its version no longer shows whether it is from before the import.
