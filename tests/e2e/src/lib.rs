@@ -3,20 +3,22 @@
 //! # Contract
 //!
 //! [`load`] records the histories of reads and writes for the [`linear`] checker. [`operations`] checks the guarantees of
-//! transactions, counters, watches and locks. The items of `haystack_launcher`, which starts the daemons, are re-exported.
+//! transactions, counters, watches and locks, and [`smoke`] the basic operations. The items of `haystack_launcher`, which
+//! starts the daemons, are re-exported.
 //!
 //! # Invariants
 //!
-//! A test that is not ignored needs no privileges, and no other programs than `/bin/sh` and coreutils. An ignored test
-//! names what it needs.
+//! A test that is not ignored needs no privileges, and no other programs than Bash, coreutils and `cmp`. An ignored
+//! test names what it needs.
 //!
 //! # Where to start
 //!
-//! `tests/e2e/tests/e2e/smoke.rs`, then `load.rs`.
+//! `tests/e2e/tests/smoke/basics.rs`, then `load.rs`.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 pub mod load;
 pub mod operations;
+pub mod smoke;
 
 use std::ffi::OsString;
 use std::process::Command;

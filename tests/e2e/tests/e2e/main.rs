@@ -1,4 +1,4 @@
-//! End-to-end tests. They form one binary, so that they are linked once and their waits overlap.
+//! The end-to-end tests other than those of `../smoke`. They form one binary, so that they are linked once and their waits overlap.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod advice;
@@ -13,18 +13,15 @@ mod durable;
 mod input;
 mod inspection;
 mod instances;
-mod leader_death;
 mod lost_majority;
 mod memory;
 mod metrics;
 mod operations;
-mod readme;
 mod redis_port;
 mod redundancy;
 mod references;
 mod rolling_restart;
 mod second_cluster;
-mod smoke;
 mod upgrade;
 mod used_cluster;
 mod views;

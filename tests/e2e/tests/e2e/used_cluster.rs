@@ -15,10 +15,10 @@ use std::thread;
 
 use haystack_client::BlockingClient;
 use haystack_e2e::process::TIMEOUT;
+use haystack_e2e::smoke;
 
 use crate::redis_port::Store;
 use crate::redis_port::differential::comparisons;
-use crate::smoke;
 
 /// A cluster under test, with what it was given to keep.
 struct Subject {

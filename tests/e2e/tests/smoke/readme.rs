@@ -77,7 +77,6 @@ fn command_rewriting_changes_only_addresses() {
 }
 
 #[test]
-#[ignore = "tests/run e2e: needs bash and cmp"]
 fn every_command_of_the_readme_succeeds() {
     let lines = fences("sh");
     assert!(lines.len() >= 20, "the manual lost its commands");
