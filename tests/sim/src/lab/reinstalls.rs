@@ -24,7 +24,7 @@ use crate::scenario::shape::{Joiner, Provisioning};
 use crate::scenario::{Losses, MILLIS, SECONDS};
 
 /// Each change sets a name of its own that begins with this. A request that has timed out may be applied after later ones,
-/// and must not look like the return of an earlier configuration.
+/// which is a known fault with its own test. It must not look like the return of an earlier configuration.
 const SETTING: &str = "number";
 
 /// What a node must know before it checks a password.

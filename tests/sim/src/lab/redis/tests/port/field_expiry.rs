@@ -226,6 +226,23 @@ fn a_mass_expiry_in_many_hashes_delays_no_client() {
 
 #[test]
 #[ignore = "tests/run simulations"]
+#[should_panic(expected = "known fault: a script sees expired fields")]
+fn a_script_sees_no_expired_field_however_many_are_due() {
+    let store = Settings { partitions: 1, is_durable: false, ..Settings::default() }.start();
+    let redis = &mut store.raw(0);
+    check(redis, "HSET h kept 0", ":1");
+    let due = store.now() + 3 * SECONDS;
+    for first in (0..40_000).step_by(2000) {
+        set_fields(redis, "h", (due - store.now()) / MILLIS, first..first + 2000);
+    }
+    store.pass(due + 100 * MILLIS - store.now());
+    let reply = ask(redis, r#"EVAL "return redis.call('HLEN', KEYS[1])" 1 h"#);
+    assert!(reply.starts_with(':'), "{reply}");
+    assert!(reply == ":1", "known fault: a script sees expired fields, and counts {reply}");
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
 fn removal_keeps_pace_with_writers() {
     const FIELDS: usize = 2000;
     for writers in [1, 3] {
@@ -284,10 +301,23 @@ fn a_mass_expiry_in_one_hash_does_not_hold_up_another() {
     assert!((2..4000).contains(&expired_fields(&store)), "{}", expired_fields(&store));
 }
 
-/// A field is due within every transaction, but the schedule removes fields only ten times per second. If that fails a commit,
-/// transactions take latches for a second. Each latch removes the due fields, and so fails its own `WATCH`.
 #[test]
 fn watch_succeeds_on_a_hash_whose_fields_expire_steadily() {
+    let longest = longest_time_without_a_commit();
+    assert!(longest < 1200 * MILLIS, "no commit for {longest} ns");
+}
+
+/// The schedule removes fields only ten times per second. If that fails a commit, transactions take latches for a second.
+/// Each latch removes the due fields, and so fails its own `WATCH`.
+#[test]
+#[should_panic(expected = "known fault: expiring fields starve a WATCH")]
+fn only_the_schedule_fails_a_watch_on_a_hash_whose_fields_expire_steadily() {
+    let longest = longest_time_without_a_commit();
+    assert!(longest < 100 * MILLIS, "known fault: expiring fields starve a WATCH for {longest} ns");
+}
+
+/// Repeats a transaction with `WATCH` on a hash, in which a field is due within every attempt.
+fn longest_time_without_a_commit() -> u64 {
     let store = Settings { is_durable: false, ..Settings::single(1) }.start();
     let redis = &mut store.raw(0);
     check(redis, "HSET h kept 0", ":1");
@@ -297,6 +327,7 @@ fn watch_succeeds_on_a_hash_whose_fields_expire_steadily() {
     }
     store.pass(start - store.now());
     let mut committed_at = start;
+    let mut longest = 0;
     while store.now() < start + 2300 * MILLIS {
         check(redis, "WATCH h", "+OK");
         store.pass(12 * MILLIS);
@@ -305,7 +336,8 @@ fn watch_succeeds_on_a_hash_whose_fields_expire_steadily() {
         if ask(redis, "EXEC") != "*-1" {
             committed_at = store.now();
         }
-        assert!(store.now() - committed_at < 1200 * MILLIS, "no commit since {committed_at}");
+        longest = longest.max(store.now() - committed_at);
     }
     assert!(is_any_scheduled(&store));
+    longest
 }
