@@ -14,6 +14,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, Version};
 use haystack_wire::message::client::{Effect, Expect, Versioned};
 
+use crate::check::excuses::Excuses;
 use crate::check::linear::{Action, Held};
 use crate::check::references::ReferenceLogs;
 use crate::check::{Check, ensure};
@@ -38,6 +39,7 @@ pub(crate) struct Record {
     pub(crate) keys: Vec<String>,
     pub(crate) history: History,
     pub(crate) references: ReferenceLogs,
+    pub(crate) excuses: Excuses,
     /// Writes with an unknown outcome: their index in the history, and the ticket that resolves them.
     pub(crate) tickets: Vec<(usize, Ticket)>,
     pub(crate) seen: AnswerCounts,

@@ -16,7 +16,7 @@ use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::plan::{Order, Settings};
-use haystack_wire::message::shared::Change;
+use haystack_wire::message::shared::{Change, UserEntry};
 use haystack_wire::unlisted_variant;
 
 use crate::actor::Record;
@@ -139,12 +139,18 @@ impl Administrator {
 
     /// Asks for these preferred zones, unless a scripted request is pending.
     pub(crate) fn prefer_zones(&mut self, now: Instant, zones: Vec<String>) {
+        self.configure(now, Change::PreferredZones(zones));
+    }
+
+    /// Asks to add a user, unless a scripted request is pending.
+    pub(crate) fn add_user(&mut self, now: Instant, new: UserEntry) {
+        self.configure(now, Change::User { name: new.user.name.clone(), expected: None, new: Some(new) });
+    }
+
+    fn configure(&mut self, now: Instant, change: Change) {
         if self.scripted.is_none() {
-            let change = Change::PreferredZones(zones);
-            self.scripted = self
-                .core
-                .submit(now, Request::admin(AdminTarget::Any, change), now + Duration::from_secs(1))
-                .ok();
+            let request = Request::admin(AdminTarget::Any, change);
+            self.scripted = self.core.submit(now, request, now + Duration::from_secs(1)).ok();
         }
     }
 

@@ -1,6 +1,7 @@
 //! The checked properties and their checkers.
 
 pub(crate) mod cycles;
+pub(crate) mod excuses;
 mod hosts;
 pub(crate) mod linear;
 pub(crate) mod maps;
@@ -44,7 +45,7 @@ pub enum Property {
     Host,
     /// A durable node syncs its votes before it sends them, and power cuts alone corrupt nothing.
     Durable,
-    /// No key expires early or reappears after expiry, and expired keys are freed.
+    /// No key expires early or late, or reappears after expiry, and expired keys are freed.
     Expiry,
     /// Every increment counts exactly once.
     Counter,

@@ -80,7 +80,7 @@ features! {
     /// That majority is only cut off, if possible during a reconfiguration, and returns after the recovery.
     Secession = "secession", 40 %, needs [Recovery],
         sets "", shown by "recovery/reunited";
-    /// A fast network without faults.
+    /// A fast network without faults, so that no error, reset or exit has an excuse.
     Steady = "steady", 15 %, needs [],
         sets "", shown by "answers/writes";
     /// Rapid leader changes while logs differ.
@@ -225,23 +225,35 @@ features! {
 }
 
 /// No feature of the first list runs with another one of the second, for the given reason.
-const CONFLICTS: [(&[Feature], &[Feature], &str); 7] = {
+const CONFLICTS: [(&[Feature], &[Feature], &str); 3] = {
     use Feature::{
         AutoSplits, Churn, Founding, Full, LeaseChanges, Operations, PreferredZones, Recovery, Redis,
-        Settings, SingleReplicas, Splits, Steady, Storms, Upgrade, Versions,
+        Settings, Splits, StalledDisks, StalledThreads, Steady, Storms, Upgrade,
     };
-    const PROFILES: &[Feature] = &[Founding, Recovery, Steady, Storms, Churn];
     [
-        (PROFILES, PROFILES, "each defines the run's nodes and faults"),
         (
             &[Founding],
-            &[Operations, Redis, Full, LeaseChanges, Splits, AutoSplits, Settings, Upgrade, PreferredZones],
+            &[
+                Recovery,
+                Storms,
+                Churn,
+                Operations,
+                Redis,
+                Full,
+                LeaseChanges,
+                Splits,
+                AutoSplits,
+                Settings,
+                Upgrade,
+                PreferredZones,
+            ],
             "the run ends once the cluster has formed",
         ),
-        (&[Recovery], &[PreferredZones], "roles cannot settle without a majority"),
-        (&[Versions], &[PreferredZones], "links without optional features do not spread the setting"),
-        (&[Churn], &[SingleReplicas], "churn draws and changes the number of replicas itself"),
-        (&[Steady], &[Upgrade], "an upgrade restarts daemons"),
+        (
+            &[Steady],
+            &[Founding, Recovery, Storms, Churn, StalledDisks, StalledThreads, Full, Upgrade],
+            "a steady run has no faults, and no daemon of it stops",
+        ),
         (
             &[Recovery],
             &[Operations, Redis],

@@ -1,6 +1,7 @@
 //! Checks safety properties in every event-loop iteration of a daemon.
 
 mod evictions;
+pub(crate) mod exits;
 pub(crate) mod media;
 
 use haystack_core::directory::machine::News as PlanNews;
@@ -10,7 +11,6 @@ use haystack_wire::ids::{GroupId, NodeId, ViewId};
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::membership::MemberState;
-use haystack_wire::storage::Revocation;
 
 use crate::check::references::News;
 use crate::check::replica::Clusters;
@@ -20,6 +20,7 @@ use crate::faults::Injector;
 use crate::world::counters::count_plan;
 use crate::world::daemon::Daemon;
 use crate::world::{LiveNodes, World};
+use exits::Causes;
 use media::{check_sent, majority_holds};
 
 /// The state of the checks that span daemons.
@@ -48,12 +49,13 @@ impl Monitor {
                     daemon.stopped |= matches!(event, NodeEvent::Exit(_))
                 }
                 NodeEvent::Stopped { .. } => {
+                    ensure!(daemon.stopping, Membership, "{who} stopped without being asked to");
                     daemon.stopped = true;
                     on_stopped(world, &daemon.node);
                 }
                 NodeEvent::Exit(exit) => {
                     daemon.stopped = true;
-                    self.on_exit(world, who, daemon.node.id(), &exit)?;
+                    self.on_exit(world, at, daemon, &exit)?;
                 }
                 NodeEvent::Sent(message) => check_sent(world, at, &daemon.node, &message)?,
                 _ if self.is_disabled => {}
@@ -135,22 +137,18 @@ impl Monitor {
         Ok(())
     }
 
-    fn on_exit(&mut self, world: &mut World, who: &str, node: NodeId, exit: &Exit) -> Check {
-        let has_image = world.roster.rolled_back.contains(&node);
-        let (name, is_expected) = match exit {
-            Exit::Failed(_) => ("exit_failed", true),
-            Exit::Reload => ("exit_reload", true),
-            Exit::Stalled(_) => ("exit_stalled", true),
-            Exit::Revoked(Revocation::Removed) => {
-                ("exit_removed", world.roster.is_lost(node) || self.is_disabled)
-            }
-            Exit::Revoked(_) => ("exit_rolled_back", has_image),
-            Exit::Copy(_) => ("exit_copy", false),
-            Exit::Decided(_) => ("exit_decided", false),
-            Exit::Superseded => ("exit_superseded", has_image),
+    fn on_exit(&self, world: &mut World, at: usize, daemon: &Daemon, exit: &Exit) -> Check {
+        let node = daemon.node.id();
+        let causes = Causes {
+            disk: daemon.disk_faults,
+            has_damaged_files: world.disks[at].is_damaged(),
+            is_short_of_memory: world.scenario.memory_ceiling.is_some() || world.scenario.is_crowded(at),
+            may_be_removed: world.roster.is_lost(node) || self.is_disabled,
+            is_rolled_back: world.roster.rolled_back.contains(&node),
         };
-        ensure!(is_expected, Durable, "{who} exited unexpectedly: {exit:?}");
-        world.coverage.add("storage", name, 1);
+        let name = causes.explain(exit);
+        ensure!(name.is_some(), Durable, "{} exited with {exit:?}, after {causes:?}", world.hosts[at].name);
+        name.into_iter().for_each(|name| world.coverage.add("storage", name, 1));
         Ok(())
     }
 }
@@ -163,6 +161,7 @@ fn check_directory(world: &mut World, injector: &mut Injector, who: &str) -> Che
     world.roster.released.extend(released);
     for news in &plans {
         count_plan(&mut world.coverage, news);
+        world.record.excuses.note_plan(world.queue.now(), news);
         if let PlanNews::Opened(plan) = news {
             injector.on_plan(world, plan);
         }
@@ -195,7 +194,8 @@ fn check_event(world: &World, who: &str, me: NodeId, event: &ClusterEvent) -> Ch
             let copied = word.contains("copy of the state directory") && !world.roster.copied.is_empty();
             // A drained node that was removed while unreachable may come back and report its removal.
             let lost = word.contains("was removed from the cluster") && world.roster.is_lost(me);
-            let named = word.contains("are called");
+            // Only a restart or a joiner can bring a name twice.
+            let named = word.contains("are called") && !world.scenario.is_steady;
             ensure!(named || copied || lost, Membership, "{who} reports a false conflict: {word}");
         }
         _ => {}

@@ -32,6 +32,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::check::Check;
+use crate::check::excuses::Excuses;
 use crate::check::mirrors::Mirror;
 use crate::check::references::ReferenceLogs;
 use crate::coverage::Coverage;
@@ -67,7 +68,7 @@ pub(crate) struct Observed {
 
 impl Observed {
     /// Runs the checker of every workload.
-    pub(crate) fn check(&self, scenario: &Scenario, references: &ReferenceLogs) -> Check {
+    pub(crate) fn check(&self, scenario: &Scenario, references: &ReferenceLogs, excuses: &Excuses) -> Check {
         let Some(mix) = scenario.operations else { return Ok(()) };
         let of = |workload| self.calls.iter().filter(|call| call.workload == workload).collect::<Vec<_>>();
         let drift = u64::from(scenario.drift).saturating_sub(TOLERATED_DRIFT);
@@ -79,6 +80,7 @@ impl Observed {
         large::check(&self.calls, &references.commits)?;
         appends::check(&of(Workload::Appends))?;
         expiry::check(&of(Workload::Expiry), &clocks, &references.evictions)?;
+        expiry::check_lateness(&of(Workload::Expiry), excuses)?;
         listings::check(&of(Workload::Listings), &self.listings)?;
         locks::check(&self.tenures, &clocks)?;
         // Directed schedules set their own rules, and check their own evictions.
@@ -86,7 +88,7 @@ impl Observed {
             overflow::check(&references.evictions, &scenario.caches)?;
         }
         watches::check(&self.watches, references, false)?;
-        crate::check::mirrors::check(&self.mirrors, references)?;
+        crate::check::mirrors::check(&self.mirrors, references, excuses)?;
         if mix.has_reference { reference::check_once(&self.calls, references) } else { Ok(()) }
     }
 

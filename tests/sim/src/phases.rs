@@ -26,6 +26,7 @@ pub(crate) mod roles;
 pub(crate) mod secession;
 pub(crate) mod settle;
 mod upgrade;
+mod users;
 pub(crate) mod workloads;
 
 use std::collections::BTreeSet;
@@ -48,7 +49,8 @@ use deadlines::{adoption_time, backlog_time, election_deadline};
 use leases::await_lease_setting;
 use membership::await_membership;
 use placement::await_placement;
-use workloads::{settle_gateways, settle_operations};
+use users::{is_user_missing, store_user};
+use workloads::{require_success, settle_gateways, settle_operations};
 
 /// The deadline for a bootstrap without faults.
 const BOOTSTRAP_WITHIN: u64 = 3 * SECONDS;
@@ -150,6 +152,16 @@ fn extend_deadlines(world: &mut World, deadline: u64) {
 pub(crate) fn storm(sim: &mut Cluster, until: u64) -> Check {
     if !sim.world.scenario.bootstrap_in_storm {
         sim.require(BOOTSTRAP_WITHIN, "the fault-free cluster serves", is_serving)?;
+        store_user(sim, sim.world.now() + BOOTSTRAP_WITHIN)?;
+        ensure!(!is_user_missing(&sim.world), Live, "the directory does not store a user: {}", sim.world);
+    }
+    if sim.world.scenario.is_steady {
+        sim.run(BOOTSTRAP_WITHIN)?;
+        sim.world.record.excuses.healthy = sim.world.now()..u64::MAX;
+        require_success(&mut sim.world);
+        if sim.world.scenario.redis.is_some() {
+            sim.world.gateway_hosts().for_each(|at| sim.world.start_at(at, sim.world.now()));
+        }
     }
     sim.injector.begin_storm(&mut sim.world);
     let ends = (sim.world.now() + sim.world.scenario.storm).min(until);
@@ -233,6 +245,9 @@ fn core_recovers(sim: &mut Cluster) -> Check {
 fn all_recover(sim: &mut Cluster) -> Check {
     let healed_at = sim.world.now();
     sim.heal(|_| true);
+    if !sim.world.scenario.is_steady {
+        sim.world.record.excuses.healthy = healed_at + SETTLED_WITHIN..u64::MAX;
+    }
     sim.world.roster.core = None;
     start_missing_daemons(&mut sim.world);
     if expectation(&sim.world) == Expectation::Nothing {
@@ -281,10 +296,15 @@ fn audit(sim: &mut Cluster, healed_at: u64) -> Check {
 }
 
 /// Checks that operations on live groups neither failed nor are still pending if they started at least `LEADER_WITHIN`
-/// after healing.
+/// after healing, or at any time in a run without faults or caches.
 fn no_refusals(world: &World, healed_at: u64) -> Check {
     use crate::history::Status;
-    let calm = healed_at + LEADER_WITHIN;
+    // A full cache may refuse writes.
+    let calm = if world.scenario.is_steady && world.scenario.caches.is_empty() {
+        world.record.excuses.healthy.start
+    } else {
+        healed_at + LEADER_WITHIN
+    };
     let live = live_groups(world);
     for (at, op) in world.record.history.ops.iter().enumerate() {
         let group = world.record.group_of(op.key);

@@ -28,6 +28,7 @@ mod fields;
 pub(crate) mod flushes;
 mod functions;
 mod groups;
+mod health;
 mod histories;
 mod interpreters;
 mod ledger;
@@ -51,4 +52,5 @@ pub(crate) mod workloads;
 
 use crate::scenario::gateways::Gateways;
 pub(crate) use driver::Driver;
+pub(crate) use health::Health;
 pub(crate) use ledger::Ledger;

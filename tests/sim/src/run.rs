@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use slog::{Drain, Logger, OwnedKVList, o};
 
+use crate::actor::Record;
 use crate::check::{Check, Property, Violation, ensure};
 use crate::clock::time;
 use crate::cluster::Cluster;
@@ -136,7 +137,9 @@ fn run_once(seed: u64, options: &Options) -> Report {
             check_operations(&sim.world)?;
             sim.world.record.redis.borrow_mut().settle_sequences(&sim.world.record.references.commits)?;
             sim.world.record.redis.borrow().check()?;
-            sim.world.record.redis.borrow().check_mirrors(&sim.world.record.references)?;
+            let Record { redis, references, excuses, .. } = &sim.world.record;
+            redis.borrow().check_mirrors(references, excuses)?;
+            redis.borrow().check_fields(excuses)?;
         }
         course?;
         check_history(&sim.world, &mut searches)?;

@@ -31,7 +31,7 @@ use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 use haystack_wire::message::maintenance::Mandate;
 
-use crate::features::{self, Features};
+use crate::features::{self, Feature, Features};
 use admins::Habits;
 use faults::{Fault, Shortage};
 use gateways::{Gateways, add_gateways};
@@ -141,6 +141,8 @@ pub(crate) struct Scenario {
     pub(crate) consensus_storm: bool,
     /// Whether the churn profile applies.
     pub(crate) churn: bool,
+    /// Whether the steady profile applies, which injects no faults.
+    pub(crate) is_steady: bool,
     pub(crate) admins: Habits,
     /// Nanoseconds between two restarts, if all daemons are restarted one after the other.
     pub(crate) rolling: Option<u64>,
@@ -254,6 +256,10 @@ impl Scenario {
         self.storage.unwrap_or_default()
     }
 
+    pub(crate) const fn is_crowded(&self, host: usize) -> bool {
+        (self.crowded_hosts >> (host % 64)) & 1 == 1
+    }
+
     pub(crate) const fn loses_majorities(&self) -> bool {
         matches!(self.losses, Losses::Majority | Losses::All)
     }
@@ -273,9 +279,12 @@ impl Scenario {
         if options.combined {
             let features = features::draw(seed, options.required(), &|name| options.allows(name));
             drawn = Self::of_flags(seed, &combined::flags(seed, &features, options));
-            combined::apply(seed, features, &mut drawn);
+            combined::apply(seed, features, &mut drawn, &|name| options.allows(name));
         } else {
             drawn = Self::of_flags(seed, options);
+        }
+        if options.profile == Profile::Steady || drawn.features.contains(&Feature::Steady) {
+            steady::remove_faults(&mut drawn);
         }
         for at_most in &options.at_most {
             at_most.apply(&mut drawn);
@@ -310,6 +319,7 @@ impl Scenario {
             shape: Shape::draw(seed, &enabled),
             consensus_storm: false,
             churn: false,
+            is_steady: false,
             admins: Habits::default(),
             rolling: None,
             memory_limit: (options.profile == Profile::Memory)

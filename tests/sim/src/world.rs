@@ -131,7 +131,8 @@ impl World {
         add("auditor".to_owned(), &mut dice);
         add("ghost".to_owned(), &mut dice);
         let keys = (0..scenario.load.keys).map(|n| format!("k{n}")).collect();
-        let record = Record { keys, ..Record::default() };
+        let mut record = Record { keys, ..Record::default() };
+        record.excuses.drift = scenario.drift;
         let mut net = Network::new(seed, scenario.network.healthy());
         net.connect(hosts.len(), |_, _| true);
         let mut world = Self {
@@ -158,7 +159,11 @@ impl World {
         };
         for host in world.founders().chain(world.clients()) {
             let at = world.dice.below(300 * MILLIS);
-            world.queue.push(at, Event::Start { host: host as u16, boot: 1 });
+            // In a run without faults, the gateways start once the cluster serves, so that no command needs an excuse.
+            let is_gateway = world.scenario.redis.is_some() && world.gateway_hosts().contains(&host);
+            if !(is_gateway && world.scenario.is_steady) {
+                world.queue.push(at, Event::Start { host: host as u16, boot: 1 });
+            }
         }
         world
     }

@@ -4,14 +4,22 @@
 //! position must never decrease. The only latitude is that a watcher learns of an expiry when the key is freed.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::data::EventKind;
 
+use super::excuses::Excuses;
 use super::model::Changed;
 use super::references::ReferenceLogs;
 use super::{Check, ensure};
+use crate::operations::watches::HISTORY_AGE;
+use crate::scenario::SECONDS;
+
+/// For how long after its decision a flush or a large commit may reach watchers in steps. A flush also deletes keys
+/// that expired this long before it.
+const STEPS_WITHIN: u64 = 2 * SECONDS;
 
 /// The prefix of the mirrored keys. It lies within the one that Redis clients flush.
 pub(crate) const PREFIX: &str = "flushed/mirrored/";
@@ -36,13 +44,14 @@ pub(crate) struct Mirror {
     keys: BTreeMap<Bytes, Bytes>,
     pub(crate) is_synced: bool,
     states: Vec<State>,
-    /// When the watcher was first reset although the history was complete.
-    pub(crate) torn_at: Option<u64>,
+    started_at: u64,
+    /// When the watcher was first reset, unless the workload may have overflowed the history of changes.
+    pub(crate) reset_at: Option<u64>,
 }
 
 impl Mirror {
-    pub(crate) fn new(prefix: Bytes) -> Self {
-        Self { prefix, ..Self::default() }
+    pub(crate) fn new(prefix: Bytes, started_at: u64) -> Self {
+        Self { prefix, started_at, ..Self::default() }
     }
 
     pub(crate) fn apply(&mut self, key: Bytes, value: Option<Bytes>) {
@@ -69,12 +78,16 @@ impl Mirror {
 /// The changes of each key of one partition.
 type Histories<'a> = Vec<(&'a Bytes, &'a [Changed])>;
 
-pub(crate) fn check<'a>(mirrors: impl IntoIterator<Item = &'a Mirror>, references: &ReferenceLogs) -> Check {
+pub(crate) fn check<'a>(
+    mirrors: impl IntoIterator<Item = &'a Mirror>,
+    references: &ReferenceLogs,
+    excuses: &Excuses,
+) -> Check {
     let histories = references.histories();
     for mirror in mirrors {
-        let is_explained =
-            mirror.torn_at.is_none_or(|at| references.torn_at.is_some_and(|first| first <= at));
-        ensure!(is_explained, Watch, "a watcher of {:?} was reset without a reason", mirror.prefix);
+        if let Some(reset_at) = mirror.reset_at {
+            check_reset(&mirror.prefix, &(mirror.started_at..reset_at), references, excuses)?;
+        }
         let mut partitions: BTreeMap<GroupId, Histories> = BTreeMap::new();
         for (key, (group, past)) in histories.iter().filter(|(key, _)| key.starts_with(&mirror.prefix)) {
             partitions.entry(*group).or_default().push((key, past));
@@ -86,6 +99,28 @@ pub(crate) fn check<'a>(mirrors: impl IntoIterator<Item = &'a Mirror>, reference
             check_partition(mirror, group, &histories)?;
         }
     }
+    Ok(())
+}
+
+/// Checks that a reset at the end of `life` has one of the causes in docs/concepts/consistency.md#watches.
+fn check_reset(prefix: &Bytes, life: &Range<u64>, references: &ReferenceLogs, excuses: &Excuses) -> Check {
+    if life.end - life.start > HISTORY_AGE {
+        return Ok(());
+    }
+    let is_recent = |time: u64| time <= life.end && life.start <= time + STEPS_WITHIN;
+    let histories = references.histories();
+    let mut changes =
+        histories.iter().filter(|(key, _)| key.starts_with(prefix)).flat_map(|(_, (_, past))| *past);
+    let has_flush = changes.any(|change| change.flushed_at.is_some() && is_recent(change.time));
+    let has_large_commit = references.large_commits.iter().map(|at| &references.commits[*at]).any(|commit| {
+        is_recent(commit.time) && commit.changes.iter().any(|(key, _)| key.starts_with(prefix))
+    });
+    let has_cause =
+        has_flush || has_large_commit || excuses.has_fault(life) || excuses.has_reconfiguration(life);
+    ensure!(has_cause, Watch, "nothing during {life:?} explains the reset of a watcher of {prefix:?}");
+    // The replicas' own state excuses nothing. It only rules out the resets that a fault did not make necessary.
+    let is_needed = references.torn_at.is_some_and(|first| first <= life.end);
+    ensure!(is_needed, Watch, "a watcher of {prefix:?} was reset, although no replica knew of a tear");
     Ok(())
 }
 
@@ -130,4 +165,39 @@ fn first_with(value: Option<&Bytes>, past: &[Changed], least: u64) -> Option<u64
         let next = later.iter().find(|change| change.kind != EventKind::Expired);
         (stored == value && next.is_none_or(|next| first <= next.version.index.0)).then_some(first)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::message::data::Change;
+
+    use super::*;
+    use crate::check::model::Commit;
+
+    /// Whether a watcher may be reset between 10 s and 11 s, after a replica has reported a tear.
+    fn allows_reset(large_commit: Option<(u64, &'static str)>, excuses: &Excuses) -> bool {
+        let mut references = ReferenceLogs::default();
+        references.torn_at = Some(0);
+        if let Some((seconds, key)) = large_commit {
+            references.large_commits.push(0);
+            references
+                .commits
+                .push(Commit { time: seconds * SECONDS, changes: vec![(key.into(), Change::Delete)] });
+        }
+        let mirror = Mirror { reset_at: Some(11 * SECONDS), ..Mirror::new("a/".into(), 10 * SECONDS) };
+        check([&mirror], &references, excuses).is_ok()
+    }
+
+    #[test]
+    fn a_reset_needs_a_cause_in_the_life_of_its_watcher() {
+        let mut excuses = Excuses::none();
+        assert!(!allows_reset(None, &excuses));
+        assert!(allows_reset(Some((10, "a/1")), &excuses));
+        assert!(!allows_reset(Some((10, "b/1")), &excuses));
+        assert!(!allows_reset(Some((1, "a/1")), &excuses));
+        excuses.healthy.start = 9 * SECONDS;
+        assert!(!allows_reset(None, &excuses));
+        excuses.healthy.start = 12 * SECONDS;
+        assert!(allows_reset(None, &excuses));
+    }
 }

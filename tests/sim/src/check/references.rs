@@ -38,6 +38,8 @@ pub(crate) struct ReferenceLogs {
     pub(crate) commits: Vec<Commit>,
     /// The evictions in all groups, in the same order.
     pub(crate) evictions: Vec<Eviction>,
+    /// The positions of the large commits in `commits`.
+    pub(crate) large_commits: Vec<usize>,
     /// When a replica first had a change that reaches watchers in steps, or a snapshot that may conceal one.
     pub(crate) torn_at: Option<u64>,
 }
@@ -68,6 +70,7 @@ impl ReferenceLogs {
         self.evictions.append(&mut reference.model.evictions);
         if let Some(id) = reference.model.large.decided.take() {
             let mut models: Vec<_> = self.groups.values_mut().map(|reference| &mut reference.model).collect();
+            self.large_commits.push(self.commits.len());
             self.commits.push(large::decide(&mut models, id)?);
         } else if entry.kind == EntryKind::StopSign {
             let Ok(sign) = decode_whole::<StopSign>(&entry.body, "stop-sign") else {

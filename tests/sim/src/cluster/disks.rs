@@ -30,6 +30,7 @@ pub(super) fn drive_disk(
         ensure!(daemon.jobs[lane as usize].replace(job).is_none(), Assertion, "two jobs on lane {lane:?}");
         let host = &mut world.hosts[at];
         if lane == Lane::Background && host.stalls_background {
+            daemon.disk_faults.longest_job = u64::MAX;
             continue;
         }
         host.impact.slow_writes += u64::from(host.disk_slowness > 1);
@@ -39,6 +40,7 @@ pub(super) fn drive_disk(
         }
         let takes =
             stall + world.dice.range(world.scenario.disk.0, world.scenario.disk.1) * host.disk_slowness;
+        daemon.disk_faults.longest_job = daemon.disk_faults.longest_job.max(takes);
         world
             .queue
             .push(world.queue.now() + takes, Event::Written { host: at as u16, boot: host.boot, lane });
@@ -64,7 +66,10 @@ pub(super) fn store_shared(world: &mut World, at: usize, daemon: &mut Daemon) {
 pub(super) fn complete_job(sim: &mut Cluster, at: usize, lane: Lane) -> Check {
     let Some(daemon) = sim.world.hosts[at].daemon_mut() else { return Ok(()) };
     let Some(job) = daemon.jobs[lane as usize].take() else { return Ok(()) };
-    daemon.completions.push(job.run(&mut Files(&mut sim.world.disks[at].files)));
+    let files = &mut sim.world.disks[at].files;
+    let was_armed = files.fails_sync;
+    daemon.completions.push(job.run(&mut Files(files)));
+    daemon.disk_faults.has_failed_sync |= was_armed && !files.fails_sync;
     if sim.world.disks[at].files.fuse == Some(0) {
         sim.cut_power(&[at]);
     }

@@ -1,5 +1,6 @@
 //! Starts daemons, clients, administrators and gateways.
 
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::rc::Rc;
 
 use haystack_core::config::Config;
@@ -21,11 +22,13 @@ use crate::operations::{User, mirrors, spawn_workloads};
 use crate::redis::{self, Driver};
 use crate::scenario::gateways::{Gateways, Workload, default_bulk};
 use crate::scenario::shape::Provisioning;
-use crate::scenario::{Contacts, MILLIS};
+use crate::scenario::{Contacts, MILLIS, operations};
 use crate::world::World;
 use crate::world::daemon::Daemon;
 use crate::world::host::Process;
-use crate::world::setup::{client_config, daemon_config, new_client, new_worker, set_part_size};
+use crate::world::setup::{
+    client_config, daemon_config, has_limited_key, new_client, new_worker, set_part_size,
+};
 
 /// Starts the kind of process that belongs on a host.
 pub(super) fn start_process(sim: &mut Cluster, host: usize) -> Check {
@@ -142,6 +145,9 @@ fn new_actor(sim: &mut Cluster, host: usize, now: u64, rng: Rng) -> Actor {
     if let Some(mix) = world.scenario.operations {
         let user = actor.user.insert(User::new(world.dice.fork(), mix, Rc::clone(&world.record.observed)));
         if host != world.auditor() {
+            let mut mix = mix;
+            // A backup needs all rights.
+            mix.workloads[operations::Workload::Backups as usize] &= !has_limited_key(world, host);
             spawn_workloads(user, mix, host, number == 0);
             if mix.mirrors {
                 let syncs_early = world.setup.mutations.contains(Mutation::SyncedBeforeReplay);
@@ -169,9 +175,12 @@ fn open(sim: &mut Cluster, at: usize, config: Config, rng: Rng) -> Result<Option
     let unix_millis = if world.scenario.storage().has_clock { now / MILLIS } else { 0 };
     injector.aim_at_start(world, at);
     let dir = &mut world.disks[at];
+    let was_armed = dir.files.fails_sync;
     let opened =
         storage::open(&mut Files(&mut dir.files), &config, unix_millis, Rng::from_u64(world.dice.u64()));
     let was_cut = dir.files.fuse.take_if(|fuse| *fuse == 0).is_some();
+    let has_failed_sync = was_armed && !dir.files.fails_sync;
+    let is_faulty = was_cut || has_failed_sync || dir.is_damaged();
     let opened = match opened {
         Ok(opened) => opened,
         Err(storage::Error::Relocated { .. }) => {
@@ -182,7 +191,8 @@ fn open(sim: &mut Cluster, at: usize, config: Config, rng: Rng) -> Result<Option
             world.start_at(at, now + MILLIS);
             return Ok(None);
         }
-        Err(storage::Error::Io { .. }) => {
+        // A disk runs out of space only if its capacity was lowered.
+        Err(storage::Error::Io { kind, .. }) if is_faulty || matches!(kind, StorageFull | QuotaExceeded) => {
             if was_cut && world.dice.coin() {
                 dir.files.cut_power();
             }
@@ -191,9 +201,7 @@ fn open(sim: &mut Cluster, at: usize, config: Config, rng: Rng) -> Result<Option
             world.start_at(at, now + delay);
             return Ok(None);
         }
-        Err(storage::Error::Damaged { .. })
-            if dir.ledger.as_ref().is_some_and(|ledger| ledger.is_damaged) =>
-        {
+        Err(storage::Error::Damaged { .. }) if dir.is_damaged() => {
             // The cluster ID is lost from both the identity file and the log. Wipe the directory, as the error
             // advises.
             injector.wipe(world, at);

@@ -1,4 +1,5 @@
-//! The TTL workload: no key may expire before its TTL has elapsed in global simulation time, or reappear after expiry.
+//! The TTL workload: no key may expire before its TTL has elapsed in global simulation time, outlive it by more than the
+//! documented delays, or reappear after expiry.
 //!
 //! Each key is created once, and only the task that created it updates it. Updates are conditional on the key's
 //! existence, and stop after the first unknown outcome.
@@ -12,6 +13,7 @@ use super::Workload::Expiry as Expiring;
 use super::calls::{self, Call, Outcome, condition, op};
 use super::io::Io;
 use super::{Clocks, mixed};
+use crate::check::excuses::Excuses;
 use crate::check::model::Eviction;
 use crate::check::{Check, ensure};
 use crate::scenario::MILLIS;
@@ -108,12 +110,37 @@ fn sets(call: &Call) -> Option<Expiry> {
     }
 }
 
-pub(super) fn check(calls: &[&Call], clocks: &Clocks, evictions: &[Eviction]) -> Check {
+fn by_key<'a>(calls: &[&'a Call]) -> BTreeMap<&'a Bytes, Vec<&'a Call>> {
     let mut keys: BTreeMap<&Bytes, Vec<&Call>> = BTreeMap::new();
     for call in calls {
         keys.entry(&call.transaction.then[0].key).or_default().push(call);
     }
-    for (key, calls) in keys {
+    keys
+}
+
+/// Checks that no call finds a key that is overdue.
+pub(super) fn check_lateness(calls: &[&Call], excuses: &Excuses) -> Check {
+    for (key, calls) in by_key(calls) {
+        for read in calls.iter().filter(|call| found(call) == Some(true)) {
+            let earlier = calls.iter().filter(|call| call.start < read.end && !std::ptr::eq(**call, *read));
+            // A key's writes follow each other. If the last one overlaps the read, its life is empty, and excuses it.
+            let last =
+                earlier.filter_map(|call| Some((call, sets(call)?))).max_by_key(|(call, _)| call.start);
+            if let Some((write, Expiry::After(ttl_ms))) = last {
+                let is_overdue = excuses.is_overdue(&(write.end..read.start), ttl_ms);
+                ensure!(
+                    !is_overdue,
+                    Expiry,
+                    "{key:?} expired late: it is present in {read:?} after {write:?}"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check(calls: &[&Call], clocks: &Clocks, evictions: &[Eviction]) -> Check {
+    for (key, calls) in by_key(calls) {
         let writes: Vec<(&Call, Expiry)> =
             calls.iter().filter_map(|call| Some((*call, sets(call)?))).collect();
         // An absent key counts as expired only after some call has shown that it existed.

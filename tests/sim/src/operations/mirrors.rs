@@ -8,7 +8,6 @@ use super::Workload::Mixed;
 use super::calls::{self, op};
 use super::io::{Driver, Io};
 use super::mixed;
-use super::watches::HISTORY_AGE;
 use crate::check::mirrors::{Mirror, NAMES, PREFIX};
 use crate::check::{Check, ensure};
 
@@ -29,7 +28,7 @@ pub(crate) async fn work(mut io: Io, syncs_early: bool) -> Check {
 /// Follows a watcher until some time after it is synced, or until it loses changes.
 async fn follow(io: &mut Io, mut driver: Driver<Watcher>) -> Check {
     let number = io.observed().mirrors.len();
-    io.observed().mirrors.push(Mirror::new(PREFIX.into()));
+    io.observed().mirrors.push(Mirror::new(PREFIX.into(), io.now()));
     let mut until = u64::MAX;
     while io.is_active() && io.now() < until {
         match driver.machine.poll_update(io.dice.magnitude(1, 8) as usize) {
@@ -53,8 +52,8 @@ async fn follow(io: &mut Io, mut driver: Driver<Watcher>) -> Check {
                 continue;
             }
             Err(TaskError::HistoryLost) => {
-                let may_be_lost = io.mix.has_bulk || io.mix.is_short_of_memory || io.now() > HISTORY_AGE;
-                io.observed().mirrors[number].torn_at = (!may_be_lost).then(|| io.now());
+                let may_be_lost = io.mix.has_bulk || io.mix.is_short_of_memory;
+                io.observed().mirrors[number].reset_at = (!may_be_lost).then(|| io.now());
                 io.count("mirrors_reset");
                 break;
             }

@@ -3,7 +3,9 @@
 use haystack_wire::message::data::{Action, Item, OpResult, UNCOMMITTED, Verdict};
 
 use super::calls::{self, Call, Outcome, op};
-use super::{Workload, appends};
+use super::{Workload, appends, expiry};
+use crate::check::excuses::Excuses;
+use crate::scenario::MILLIS;
 
 /// Builds a completed transaction from `steps`. The step `"x=1 "` reads the list `"1 "` from key `x`, and `"x+1 2 "`
 /// writes the list `"1 2 "` to it.
@@ -62,4 +64,18 @@ fn checker_rejects_reads_that_see_part_of_a_transaction_or_a_failed_transaction(
     assert_eq!(anomaly(&[write(Outcome::Unknown), read(&["x=1 ", "y=1 "])]), None);
     assert!(anomaly(&[write(Outcome::Unknown), read(&["x=1 ", "y="])]).is_some());
     assert!(anomaly(&[write(Outcome::Failed), read(&["x=1 ", "y=1 "])]).is_some());
+}
+
+#[test]
+fn checker_rejects_a_key_that_outlives_its_last_time_to_live() {
+    let at = |ms| (ms * MILLIS, ms * MILLIS + 1);
+    let write = |ms| Call { transaction: expiry::create(&"x".into(), 1_000), ..call(at(ms), &["x+0"]) };
+    let read = |ms| call(at(ms), &["x=0"]);
+    let allows = |calls: &[&Call]| expiry::check_lateness(calls, &Excuses::none()).is_ok();
+    assert!(allows(&[&write(0), &read(1_100)]));
+    assert!(!allows(&[&write(0), &read(1_200)]));
+    assert!(allows(&[&write(0), &write(900), &read(1_200)]));
+    let unknown = Call { end: u64::MAX, outcome: Outcome::Unknown, ..write(900) };
+    assert!(allows(&[&write(0), &unknown, &read(9_000)]));
+    assert!(!allows(&[&write(0), &Call { outcome: Outcome::Failed, ..write(900) }, &read(1_200)]));
 }

@@ -73,7 +73,9 @@ pub(crate) async fn follow(mut io: Io, host: usize, pattern: Pattern, habits: Ha
                 match event {
                     Ok(event) => watch.events.extend(event),
                     Err(TaskError::HistoryLost)
-                        if io.mix.has_bulk || io.mix.is_short_of_memory || io.now() > HISTORY_AGE =>
+                        if io.mix.has_bulk
+                            || io.mix.is_short_of_memory
+                            || io.now() - watch.start > HISTORY_AGE =>
                     {
                         watch.is_lost = true;
                         break;

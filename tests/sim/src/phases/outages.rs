@@ -1,7 +1,7 @@
 //! Outages of the whole cluster, across which keys must expire neither early nor late.
 //!
-//! The checker of the expiry workload rules out early expiry. Lateness has a bound only in a healed cluster, so it is
-//! checked here.
+//! The checker of the expiry workload rules out early expiry, and bounds lateness in a healthy cluster. The bound across
+//! an outage is checked here.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -17,6 +17,7 @@ use crate::cluster::Cluster;
 use crate::operations::expiry;
 use crate::operations::io::Io;
 use crate::quorum::{are_all_live, has_leaders};
+use crate::redis::Health;
 use crate::scenario::operations::Workload;
 use crate::scenario::wall_clocks::{START_MS, draw_error};
 use crate::scenario::{MILLIS, SECONDS};
@@ -249,6 +250,8 @@ pub(crate) fn run_outages(sim: &mut Cluster) -> Check {
     if !is_ready || !are_all_live(&sim.world) {
         return Ok(());
     }
+    sim.world.record.excuses.healthy.end = sim.world.now();
+    sim.world.record.redis.borrow_mut().health = Health::default();
     let mut dice = sim.world.dice.fork();
     // All hosts may boot in 1970 once. Neither that outage nor the next can then be measured.
     let is_unset_once = dice.chance(200_000);

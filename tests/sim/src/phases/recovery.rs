@@ -258,7 +258,7 @@ fn applied_value(group: &Group, key: &Bytes) -> Option<Bytes> {
 fn freed_values(world: &World, at: usize, group: &Group, key: &Bytes) -> Vec<Option<Bytes>> {
     let reference = world.record.references.get(group.id());
     let applied = group.broadcast().applied().0;
-    let is_damaged = world.disks[at].ledger.as_ref().is_some_and(|ledger| ledger.is_damaged);
+    let is_damaged = world.disks[at].is_damaged();
     let indexes = if is_damaged { 0 } else { applied }..=applied;
     let mut values: Vec<_> = indexes.map(|index| Some(reference?.model.get(key, index)?.value)).collect();
     values.dedup();

@@ -4,6 +4,7 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::health::Fitness;
 
+use super::users::store_user;
 use crate::check::{Check, ensure};
 use crate::cluster::Cluster;
 use crate::quorum::are_all_live;
@@ -19,6 +20,7 @@ const STEP: u64 = 200 * MILLIS;
 
 /// Asks for a random order of some zones every few seconds, until the time `ends`.
 pub(super) fn change_preferences(sim: &mut Cluster, ends: u64) -> Check {
+    store_user(sim, ends)?;
     while sim.world.now() < ends {
         let world = &mut sim.world;
         let mut zones = Vec::from_iter((0..world.scenario.shape.zones).map(|zone| format!("z{zone}")));

@@ -9,7 +9,7 @@ use crate::check::{Check, ensure};
 use crate::cluster::Cluster;
 use crate::operations::{User, appends, backups, bank, counters, expiry, large, listings, watches};
 use crate::quorum::are_all_live;
-use crate::redis::{self, Driver};
+use crate::redis::{self, Driver, Health};
 use crate::scenario::operations::Workload;
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
@@ -94,7 +94,7 @@ fn await_check(sim: &mut Cluster, check: impl Fn(&World) -> Check) -> Check {
 
 /// Checks the history that the `--operations` workloads have recorded so far.
 pub(crate) fn check_operations(world: &World) -> Check {
-    world.record.observed.borrow().check(&world.scenario, &world.record.references)
+    world.record.observed.borrow().check(&world.scenario, &world.record.references, &world.record.excuses)
 }
 
 pub(crate) fn await_gateways(sim: &mut Cluster, what: &str) -> Check {
@@ -115,6 +115,14 @@ pub(crate) fn for_each_gateway(sim: &mut Cluster, mut visit: impl FnMut(&mut Dri
     Ok(())
 }
 
+/// From now on, no Redis command may fail while the cluster is healthy.
+pub(crate) fn require_success(world: &mut World) {
+    let scenario = &world.scenario;
+    let is_overfilled = scenario.memory_limit.or(scenario.storm_memory_limit).is_some();
+    world.record.redis.borrow_mut().health =
+        Health { time: world.record.excuses.healthy.clone(), is_overfilled };
+}
+
 /// Checks that every gateway serves after healing, sees a correct final state, and frees its buffers. Also
 /// checks that the watcher has seen every write, and the subscribers every message.
 pub(crate) fn settle_gateways(sim: &mut Cluster) -> Check {
@@ -128,6 +136,9 @@ pub(crate) fn settle_gateways(sim: &mut Cluster) -> Check {
     await_gateways(sim, "Redis commands")?;
     sim.require(IDLE_WITHIN, "all backups end", are_users_idle)?;
     await_unlocked(sim)?;
+    // The locks of crashed clients are gone, so no fault outlasts the deadline for the cluster's recovery.
+    sim.run(sim.world.record.excuses.healthy.start.max(sim.world.now()))?;
+    require_success(&mut sim.world);
     let mut is_first = true;
     for_each_gateway(sim, |driver| {
         driver.start_audits(std::mem::take(&mut is_first));

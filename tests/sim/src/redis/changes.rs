@@ -10,7 +10,6 @@ use super::replies::{fate, unexpected};
 use super::units;
 use crate::check::Check;
 use crate::check::mirrors::{NAMES, PREFIX};
-use crate::operations::watches::HISTORY_AGE;
 
 /// The databases that other clients flush.
 const DATABASES: [u8; 2] = [0, 7];
@@ -23,7 +22,7 @@ pub(super) async fn watch(mut io: Connection) -> Check {
         if io.ledger().watchers.is_empty() || io.dice.chance(100_000) {
             let database =
                 Database::new(DATABASES[io.dice.index(DATABASES.len())]).expect("the database exists");
-            io.ledger().watchers.push(Watcher::new(database));
+            io.ledger().watchers.push(Watcher::new(database, io.now()));
         }
         let count = io.ledger().watchers.len();
         let number = count - 1 - io.dice.index(count.min(WATCHERS));
@@ -54,10 +53,10 @@ async fn advance(io: &mut Connection, number: usize) -> Check {
     let [Reply::Bulk(cursor), Reply::Array(events)] = &parts[..] else { return Err(unexpected(&reply)) };
     let mut ledger = io.ledger();
     if cursor == "0" {
-        if !io.settings.loses_changes && io.now() <= HISTORY_AGE {
-            ledger.watchers[number].mirror.torn_at.get_or_insert_with(|| io.now());
+        if !io.settings.loses_changes {
+            ledger.watchers[number].mirror.reset_at.get_or_insert_with(|| io.now());
         }
-        ledger.watchers.push(Watcher::new(database));
+        ledger.watchers.push(Watcher::new(database, io.now()));
         ledger.count("mirrors_reset");
         return Ok(());
     }

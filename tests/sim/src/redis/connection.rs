@@ -171,11 +171,7 @@ impl Connection {
         })
         .await;
         if let Some((nanos, commands)) = bound {
-            let has_failed =
-                |reply: &&Reply| matches!(reply, Reply::Error(text) if !text.starts_with("BUSYGROUP"));
             let took = self.now() - start;
-            let error = replies.iter().find(has_failed);
-            ensure!(error.is_none(), Progress, "{error:?} in a healthy cluster, for {commands:?}");
             ensure!(blocks || took <= nanos, Progress, "{took} ns in a healthy cluster, for {commands:?}");
         }
         if let Some(mark) = mark {

@@ -53,6 +53,8 @@ struct Link {
     received: Vec<u8>,
     /// When the oldest unanswered command reached the head of the pipeline.
     turn: Option<Instant>,
+    /// The same in true time. Nothing that the gateway reports restarts it.
+    waits_since: u64,
 }
 
 impl Drop for Link {
@@ -170,7 +172,16 @@ impl Driver {
         let task = Some(task(connection));
         self.links.insert(
             id,
-            Link { thread: Some(thread), task, role, socket, sends_at: 0, received: Vec::new(), turn: None },
+            Link {
+                thread: Some(thread),
+                task,
+                role,
+                socket,
+                sends_at: 0,
+                received: Vec::new(),
+                turn: None,
+                waits_since: 0,
+            },
         );
     }
 
@@ -191,7 +202,7 @@ impl Driver {
         if self.alarm.is_some_and(|alarm| alarm + OVERSLEEP < local) {
             self.links.values_mut().for_each(|link| link.turn = None);
         }
-        let has_faults = self.settings.has_faults;
+        let has_faults = self.settings.has_faults && !self.ledger.borrow().health.time.contains(&now);
         self.threads.report_scripts((now, local), &mut self.dice, has_faults);
         if self.is(Service::Serving) {
             std::mem::take(&mut self.refused).into_iter().for_each(|role| self.start(role));
@@ -220,6 +231,9 @@ impl Driver {
             let mut socket = link.socket.borrow_mut();
             socket.now = now;
             socket.is_active = is_active;
+            if socket.pending.is_empty() {
+                link.waits_since = now;
+            }
             socket.wakes = u64::MAX;
             drop(socket);
             let mut context = Context::from_waker(Waker::noop());
@@ -272,6 +286,10 @@ impl Driver {
             return Ok(());
         };
         let gateway = self.threads.gateway(thread);
+        let now = crate::clock::time();
+        if gateway.is_finished(id) {
+            self.ledger.borrow().health.check_close(now)?;
+        }
         // A gateway closes a subscriber for which it may have missed messages.
         if gateway.is_finished(id)
             && self.settings.has_faults
@@ -310,7 +328,7 @@ impl Driver {
                 continue;
             }
             let command = socket.pending.pop_front();
-            let is_due = command.is_some_and(|(_, following)| socket.unsent.len() <= following);
+            let is_due = command.as_ref().is_some_and(|(_, following)| socket.unsent.len() <= *following);
             ensure!(
                 reply.is_some() && is_due,
                 Integrity,
@@ -325,6 +343,15 @@ impl Driver {
                     "{} commands before {last:?} got no reply",
                     socket.pending.len()
                 );
+            }
+            if let (Some((command, _)), Some(reply)) = (&command, &reply) {
+                let health = &self.ledger.borrow().health;
+                health.check_reply(now, command, reply)?;
+                let turn = std::mem::replace(&mut link.waits_since, now)..now;
+                // With faults, the client itself delays its input.
+                if !self.settings.has_faults && !self.settings.has_large_commands() {
+                    health.check_delay(&turn, command, self.settings.timeout)?;
+                }
             }
             socket.replies.extend(reply);
             if thread > 0 {

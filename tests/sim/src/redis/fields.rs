@@ -1,7 +1,9 @@
-//! Hash fields with a time to live. A field without a deadline never vanishes, and an expired one never returns.
+//! Hash fields with a time to live. A field without a deadline never vanishes, and an expired one neither lingers nor returns.
 //!
 //! Each field has one client, which gives it up after an unknown outcome. Some clients share a hash, so that others' fields
 //! expire between their reads and their commits. The model of the log checks that no field expires early.
+
+use std::ops::Range;
 
 use haystack_resp::Reply;
 
@@ -9,6 +11,7 @@ use super::call::WriteOutcome;
 use super::connection::Connection;
 use super::replies::{number, unexpected};
 use super::units;
+use crate::check::excuses::Excuses;
 use crate::check::{Check, Violation, ensure};
 use crate::scenario::MILLIS;
 
@@ -47,6 +50,29 @@ struct Field {
     name: u64,
     state: State,
     is_shared: bool,
+    /// When its time to live had begun at the latest.
+    renewed_at: u64,
+}
+
+/// A read that found a field with a time to live.
+#[derive(Debug)]
+pub(super) struct Sighting {
+    field: String,
+    /// From the reply that set the time to live until the start of the read.
+    life: Range<u64>,
+    ttl_ms: u64,
+}
+
+impl Sighting {
+    pub(super) fn check(&self, excuses: &Excuses) -> Check {
+        let Self { field, life, ttl_ms } = self;
+        ensure!(
+            !excuses.is_overdue(life, *ttl_ms),
+            Expiry,
+            "{field} had {ttl_ms} ms, and lived during {life:?}"
+        );
+        Ok(())
+    }
 }
 
 pub(super) async fn work(mut io: Connection) -> Check {
@@ -54,7 +80,7 @@ pub(super) async fn work(mut io: Connection) -> Check {
     while io.think().await {
         let is_shared = io.dice.coin();
         let key = format!("{prefix}fields{}", if is_shared { 0 } else { io.dice.u64() });
-        let mut field = Field { key, name: io.dice.u64(), state: State::Absent, is_shared };
+        let mut field = Field { key, name: io.dice.u64(), state: State::Absent, is_shared, renewed_at: 0 };
         for _ in 0..io.dice.range(2, STEPS_MAX) {
             if !step(&mut io, prefix, &mut field).await? || !io.think().await {
                 break;
@@ -115,6 +141,7 @@ async fn step(io: &mut Connection, prefix: &str, field: &mut Field) -> Result<bo
     // Only a lone `HSET` can be a blind write.
     let is_lone = line.starts_with("HSET ") && io.dice.coin();
     let lines = [format!("HGET {key} {name}"), format!("HPTTL {key} FIELDS 1 {name}"), line.clone()];
+    let start = io.now();
     let replies = match units::run(io, &lines[if is_lone { 2 } else { 0 }..]).await? {
         (WriteOutcome::Applied, replies) => replies,
         (outcome, _) => return Ok(outcome == WriteOutcome::Never),
@@ -128,12 +155,23 @@ async fn step(io: &mut Connection, prefix: &str, field: &mut Field) -> Result<bo
             Expiry,
             "{lines:?} found {value} with {ttl_ms} ms after {state:?}"
         );
+        if let (State::Expiring(_, given), 1..) = (found, ttl_ms) {
+            let life = field.renewed_at..start;
+            io.ledger().sightings.push(Sighting {
+                field: format!("{key} {name}"),
+                life,
+                ttl_ms: given as u64,
+            });
+        }
         if ttl_ms == NO_FIELD && found != State::Absent {
             io.ledger().count("fields_found_expired");
             found = State::Absent;
         }
     }
     field.state = next(found);
+    if ["HSETEX", "HPEXPIRE", "HGETEX"].iter().any(|name| line.starts_with(name)) {
+        field.renewed_at = io.now();
+    }
     match (line.strip_prefix("RENAME "), &replies[replies.len() - 1]) {
         (Some(_), Reply::Error(text)) if text == "ERR no such key" && found == State::Absent => {}
         (_, error @ Reply::Error(_)) => return Err(unexpected(error)),
@@ -141,4 +179,17 @@ async fn step(io: &mut Connection, prefix: &str, field: &mut Field) -> Result<bo
         (None, _) => {}
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_that_outlives_its_deadline_needs_a_fault() {
+        let seen_after = |ms| Sighting { field: "h f".to_owned(), life: 0..ms * MILLIS, ttl_ms: 1_000 };
+        assert!(seen_after(1_100).check(&Excuses::none()).is_ok());
+        assert!(seen_after(1_200).check(&Excuses::none()).is_err());
+        assert!(seen_after(1_200).check(&Excuses::default()).is_ok());
+    }
 }

@@ -7,9 +7,12 @@ use haystack_wire::database::Database;
 use haystack_wire::message::data::Change;
 
 use super::call::WriteOutcome;
+use super::fields::Sighting;
+use super::health::Health;
 use super::histories::{
     caches, changes, dependencies, flushes, functions, groups, listings, messages, models, queues, wakeups,
 };
+use crate::check::excuses::Excuses;
 use crate::check::model::{Commit, Eviction};
 use crate::check::references::ReferenceLogs;
 use crate::check::{Check, ensure, mirrors};
@@ -72,6 +75,8 @@ pub(crate) struct Ledger {
     pub(super) stable: BTreeSet<String>,
     pub(super) scans: Vec<Scan>,
     pub(super) watchers: Vec<changes::Watcher>,
+    pub(super) sightings: Vec<Sighting>,
+    pub(crate) health: Health,
     /// The keys that clients cache.
     pub(super) cached: Vec<caches::Key>,
     /// The stored names of the keys that were ever evicted.
@@ -198,8 +203,12 @@ impl Ledger {
         Ok(())
     }
 
-    pub(crate) fn check_mirrors(&self, references: &ReferenceLogs) -> Check {
-        mirrors::check(self.watchers.iter().map(|watcher| &watcher.mirror), references)
+    pub(crate) fn check_mirrors(&self, references: &ReferenceLogs, excuses: &Excuses) -> Check {
+        mirrors::check(self.watchers.iter().map(|watcher| &watcher.mirror), references, excuses)
+    }
+
+    pub(crate) fn check_fields(&self, excuses: &Excuses) -> Check {
+        self.sightings.iter().try_for_each(|sighting| sighting.check(excuses))
     }
 
     pub(crate) fn check(&self) -> Check {

@@ -13,7 +13,7 @@ use super::admins::AdminAction;
 use super::faults::Shortage;
 use super::options::{AtMost, Options, Size};
 use super::wall_clocks::WallClocks;
-use super::{Losses, MILLIS, Profile, SECONDS, Scenario, gateways, operations};
+use super::{Losses, MILLIS, Profile, SECONDS, Scenario, gateways, operations, storm};
 use crate::features::{Feature, Features};
 
 /// The rule for the keys that overflow the memory limit.
@@ -30,8 +30,8 @@ pub(super) fn flags(seed: u64, features: &Features, options: &Options) -> Option
     let profiles = [
         (has(Feature::Founding), Profile::Founding),
         (has(Feature::Steady), Profile::Steady),
-        (has(Feature::Storms), Profile::Storm),
         (has(Feature::Churn), Profile::Churn),
+        (has(Feature::Storms), Profile::Storm),
         // This store stays full to the end, which would keep audits from running.
         (has(Feature::Full) && !has_audits, Profile::Memory),
     ];
@@ -50,10 +50,13 @@ pub(super) fn flags(seed: u64, features: &Features, options: &Options) -> Option
 }
 
 /// Turns the other features on or off, in a scenario that was drawn with [`flags`].
-pub(super) fn apply(seed: u64, features: Features, scenario: &mut Scenario) {
+pub(super) fn apply(seed: u64, features: Features, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
     // With a random stream for each feature, `--without` changes no other feature's parameters.
     let drawn =
         |feature: Feature| features.contains(&feature).then(|| Dice::new(seed, &format!("{feature:?}")));
+    if scenario.churn && features.contains(&Feature::Storms) {
+        storm::add_faults(seed, scenario, enabled);
+    }
     set_cluster(&drawn, scenario);
     set_administrators(&drawn, scenario);
     set_native_workloads(&drawn, scenario);
@@ -133,6 +136,8 @@ fn set_cluster(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenario
     }
     if let Some(mut dice) = drawn(Feature::Recovery) {
         scenario.losses = Losses::Majority;
+        // A single initial member that loses its data leaves nothing to recover.
+        scenario.shape.founders = scenario.shape.founders.max(3);
         scenario.strands_emptied = scenario.storage.is_some() && scenario.crowded_hosts != 0 && dice.coin();
     }
     if let Some(mut dice) = drawn(Feature::Leases) {
@@ -182,7 +187,8 @@ fn set_administrators(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut S
     if let Some(mut dice) = drawn(Feature::LeaseChanges) {
         admins.change_leases(&mut dice);
     }
-    if scenario.has_roles {
+    // An administrator changes the zones, and adds the user of an encrypted cluster.
+    if scenario.has_roles || scenario.sealed && !scenario.caches.is_empty() {
         admins.require_one();
     }
 }

@@ -104,7 +104,7 @@ pub(crate) struct Gateways {
     pub(crate) has_bursts: bool,
     /// One of [`KEY_SPACES`].
     pub(crate) key_space: (u8, &'static str),
-    /// If set, no command may fail, and only blocking commands may take more nanoseconds than this.
+    /// If set, only blocking commands may take more nanoseconds than this.
     pub(crate) latency_max: Option<u64>,
     /// If set, these limits of the lanes replace the defaults.
     pub(crate) bulk: Option<Bulk>,
@@ -117,6 +117,11 @@ pub(crate) struct Gateways {
 impl Gateways {
     pub(crate) const fn runs(&self, workload: Workload) -> bool {
         self.workloads[workload as usize]
+    }
+
+    /// Whether clients send commands that get more time than the timeout, as do those that wait for their keys.
+    pub(crate) const fn has_large_commands(&self) -> bool {
+        self.bulk.is_some() || self.flushes || self.runs(Workload::Listings)
     }
 
     pub(crate) fn enabled(self) -> impl Iterator<Item = Workload> {

@@ -1,5 +1,5 @@
-//! The steady profile: five daemons, no faults, and 100 operations per second. It measures the simulator's speed and
-//! the cost of a lightly loaded cluster.
+//! The steady profile: five daemons, no faults, and 100 operations per second. The checkers then excuse no error,
+//! reset or exit. It also measures the simulator's speed and the cost of a lightly loaded cluster.
 
 use std::time::Duration;
 
@@ -43,4 +43,28 @@ pub(crate) fn calm(scenario: &mut Scenario) {
         timeout: (SECONDS, SECONDS),
         ..Load::default()
     };
+}
+
+/// Removes the faults that workloads, disks and features have added since [`calm`].
+pub(super) fn remove_faults(scenario: &mut Scenario) {
+    scenario.is_steady = true;
+    scenario.faults.fill(0);
+    scenario.shortages.clear();
+    scenario.buggify = FaultRates::default();
+    scenario.crowded_hosts = 0;
+    scenario.drift = 0;
+    scenario.buffer = 4 << 20;
+    scenario.session_ttl = Duration::from_secs(900);
+    scenario.network.bandwidth = 1_000_000_000;
+    if let Some(mix) = &mut scenario.operations {
+        mix.interrupts = 0;
+    }
+    if let Some(gateways) = &mut scenario.redis {
+        gateways.has_faults = false;
+        gateways.interrupts = 0;
+        gateways.thread_stall = 0;
+        gateways.memory_ceiling = None;
+        gateways.forgets_outcomes = false;
+        gateways.timeout = haystack_resp::Config::default().timeout;
+    }
 }

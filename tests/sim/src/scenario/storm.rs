@@ -78,6 +78,15 @@ pub(crate) fn apply(seed: u64, always: bool, scenario: &mut Scenario, enabled: &
     load(dice, make_zombie, &mut scenario.load);
 }
 
+/// Adds the profile's faults to those of a scenario that keeps its own nodes, network and load.
+pub(super) fn add_faults(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
+    let mut stormy = scenario.clone();
+    apply(seed, true, &mut stormy, enabled);
+    scenario.faults.iter_mut().zip(stormy.faults).for_each(|(own, added)| *own += added);
+    scenario.strikes = stormy.strikes;
+    scenario.at_leader = stormy.at_leader;
+}
+
 /// Sets tiny sync chunks, early compaction and short stall timeouts.
 fn limits(dice: &mut Dice, scenario: &mut Scenario) {
     let limits = &mut scenario.limits;

@@ -3,6 +3,7 @@
 use std::num::NonZero;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use crate::{Coverage, Feature, Features, Options, Profile, Schedule, Soak, first_seeds, run, views_soak};
 
@@ -31,6 +32,27 @@ fn safety_and_liveness_hold_under_random_faults() {
     for name in ["enabled", "disabled", "lengthened", "shortened"] {
         assert!(soak.coverage.get("leases", name) > 0, "leases were never {name}");
     }
+}
+
+#[test]
+fn a_short_run_without_faults_has_no_error_reset_or_exit() {
+    let with =
+        vec![Feature::Steady, Feature::Durable, Feature::Changes, Feature::FieldExpiry, Feature::Expiry];
+    // The gateways start after 3 s.
+    let until = Some(Duration::from_millis(4_900));
+    let soak = passing_seeds(1, &Options { combined: true, with, until, ..Options::default() });
+    assert!(soak.coverage.get("redis", "commands") > 100);
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn runs_without_faults_have_no_error_reset_or_exit() {
+    let with = vec![Feature::Steady, Feature::Redis];
+    let soak = passing_seeds(12, &Options { combined: true, with, ..Options::default() });
+    for name in ["settled", "mirrors_synced", "fields_found_expired"] {
+        assert!(soak.coverage.get("redis", name) > 0, "never reached: {name}");
+    }
+    assert!(soak.coverage.get("operations", "keys_expired") > 0);
 }
 
 #[test]

@@ -13,6 +13,7 @@ use haystack_wire::message::shared::SharedConfig;
 
 use crate::check::maps::MapWatch;
 use crate::check::replica::Watch;
+use crate::monitor::exits::DiskFaults;
 
 /// A daemon's process.
 #[derive(Debug)]
@@ -26,6 +27,7 @@ pub(crate) struct Daemon {
     pub(crate) storing: Option<(Arc<SharedConfig>, u64)>,
     /// The disk job in progress on each lane.
     pub(crate) jobs: [Option<Job>; 2],
+    pub(crate) disk_faults: DiskFaults,
     /// Finished disk jobs that have yet to be delivered to the node.
     pub(crate) completions: Vec<Completion>,
     /// The executor's answers that have yet to be delivered to the node.
@@ -52,6 +54,7 @@ impl Daemon {
             writing: VecDeque::new(),
             storing: None,
             jobs: [None, None],
+            disk_faults: DiskFaults::default(),
             completions: Vec::new(),
             reports: Vec::new(),
             granted: Vec::new(),

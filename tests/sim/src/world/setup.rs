@@ -30,7 +30,7 @@ pub(crate) struct Setup {
     pub(super) cluster_keys: KeyRing,
     pub(super) client_keys: KeyRing,
     /// See [`has_user`]. It is decided at the start, since an upgrade changes the scenario.
-    pub(super) has_user: bool,
+    pub(crate) has_user: bool,
     pub(crate) mutations: Mutations,
     pub(crate) log: Logger,
 }
@@ -86,17 +86,7 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     config.shared = world.disks[host].shared.clone();
     if world.setup.has_user && config.shared.version == 0 {
         // Every node starts with this version 0, so the user exists before any majority does.
-        let hashes = vec![String::new()];
-        let user = User {
-            name: "app".to_owned(),
-            hashes,
-            rights: READ_WRITE,
-            key: Some(USER_KEY),
-            ..User::default()
-        };
-        config.shared =
-            SharedConfig { users: vec![UserEntry { user, replaces: None }], ..SharedConfig::default() }
-                .into();
+        config.shared = SharedConfig { users: vec![user_entry()], ..SharedConfig::default() }.into();
     }
     config.partitions = shape.partitions;
     if let Some(splits) = world.scenario.splits {
@@ -117,7 +107,7 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     if let Some(limit) = world.scenario.memory_limit.or(world.scenario.storm_memory_limit) {
         config.memory_limit = limit << (host % 3);
     }
-    if world.scenario.memory_ceiling.is_none() && (world.scenario.crowded_hosts >> (host % 64)) & 1 == 1 {
+    if world.scenario.memory_ceiling.is_none() && world.scenario.is_crowded(host) {
         config.memory = crowded_budget();
     }
     if world.scenario.previous_release.contains(&host) {
@@ -155,27 +145,42 @@ pub(crate) fn new_client(world: &World, contacts: Vec<SocketAddr>, now: Instant,
     client_with(world, client_config(world, contacts), now, rng)
 }
 
-/// Whether some clients have keys with limited rights, so that leaders check the owners of their sessions. Backups need all
-/// rights, and directed schedules handle the clients' keys themselves.
-fn has_limited_keys(scenario: &Scenario) -> bool {
-    let runs_backups =
-        |(&(workload, _), is_on): (&(Workload, _), bool)| is_on && matches!(workload, Workload::Backups);
-    scenario.sealed
-        && !scenario.admins.is_scripted
-        && !scenario.operations.is_some_and(|mix| Workload::ALL.iter().zip(mix.workloads).any(runs_backups))
+/// Whether some clients have keys with limited rights, so that leaders check the owners of their sessions. Directed
+/// schedules handle the clients' keys themselves.
+const fn has_limited_keys(scenario: &Scenario) -> bool {
+    scenario.sealed && !scenario.admins.is_scripted
 }
 
-/// Whether those keys are a user's. That needs the latest level, and a first configuration that stays in effect: the
-/// directory lacks it, so cache rules or preferred zones would replace it.
+/// Whether those keys are a user's. That needs the latest level.
 pub(super) fn has_user(scenario: &Scenario) -> bool {
-    has_limited_keys(scenario)
-        && scenario.previous_release.is_empty()
-        && scenario.first_level.is_none()
-        && scenario.caches.is_empty()
-        && !scenario.has_roles
+    has_limited_keys(scenario) && scenario.previous_release.is_empty() && scenario.first_level.is_none()
 }
 
-/// The client of a workload on a host. The auditor has all rights, since it resolves the writes of all others.
+/// Whether the directory will get a configuration of its own, which replaces the one that the nodes start with.
+pub(crate) fn replaces_first_config(scenario: &Scenario) -> bool {
+    !scenario.caches.is_empty() || scenario.has_roles
+}
+
+pub(crate) fn user_entry() -> UserEntry {
+    let user = User {
+        name: "app".to_owned(),
+        hashes: vec![String::new()],
+        rights: READ_WRITE,
+        key: Some(USER_KEY),
+        ..User::default()
+    };
+    UserEntry { user, replaces: None }
+}
+
+/// Whether a host's client has such a key. The auditor has all rights, since it resolves the writes of all others. So has
+/// the first client if it takes backups.
+pub(crate) fn has_limited_key(world: &World, host: usize) -> bool {
+    let has_backups = world.scenario.operations.is_some_and(|mix| mix.workloads[Workload::Backups as usize]);
+    let needs_all_rights = host == world.auditor() || has_backups && host == world.clients().start;
+    has_limited_keys(&world.scenario) && !needs_all_rights && host % 2 == 1
+}
+
+/// The client of a workload on a host.
 pub(crate) fn new_worker(
     world: &World,
     host: usize,
@@ -184,7 +189,7 @@ pub(crate) fn new_worker(
     rng: Rng,
 ) -> Client {
     let mut config = client_config(world, contacts);
-    if has_limited_keys(&world.scenario) && host != world.auditor() && host % 2 == 1 {
+    if has_limited_key(world, host) {
         let cluster = &world.setup.cluster_keys;
         let is_user = world.setup.has_user;
         let file = if is_user { cluster.user_key(USER_KEY) } else { cluster.client_key(READ_WRITE) };

@@ -44,6 +44,11 @@ impl StateDir {
         self.files.list(DATA).unwrap_or_default().iter().map(|name| format!("{DATA}/{name}")).collect()
     }
 
+    /// Whether damage to the files was injected.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.ledger.as_ref().is_some_and(|ledger| ledger.is_damaged)
+    }
+
     /// Notes that the files have changed since the ledger last replayed them.
     pub(crate) fn touch(&mut self) {
         self.ledger.iter_mut().for_each(|ledger| ledger.is_stale = true);

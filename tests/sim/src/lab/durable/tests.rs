@@ -198,6 +198,7 @@ fn a_drained_node_does_not_leave_while_it_alone_knows_of_a_view() {
         let (mut sim, at, node) = drain_unannounced();
         let local = sim.world.hosts[at].clock.at(sim.world.now());
         let Process::Daemon(daemon) = &mut sim.world.hosts[at].process else { panic!("the node is down") };
+        daemon.stopping = true;
         daemon.node.handle_command(local, Command::Stop).unwrap();
         sim.world.schedule_turn(at);
         sim.pass(loss).unwrap();

@@ -16,7 +16,8 @@ use crate::lab::operations::{spawn, while_stalled};
 use crate::operations::calls::{self, op};
 use crate::operations::io::Io;
 use crate::phases::workloads::{
-    are_users_idle, await_gateways, await_unlocked, check_operations, for_each_gateway, settle_gateways,
+    are_users_idle, await_gateways, await_unlocked, check_operations, for_each_gateway, require_success,
+    settle_gateways,
 };
 use crate::redis::connection::{Command, Connection, command, script, transaction};
 use crate::redis::replies::{number, numbers};
@@ -107,6 +108,8 @@ async fn use_bank(mut io: Connection) -> Check {
 /// The workloads on collections run without faults. Every command must succeed in a bounded time.
 pub(crate) fn collections_in_a_healthy_cluster(seed: u64, mutations: Mutations) -> Check {
     let mut sim = lab::start(seed, scenario(seed, 8, mutations), mutations)?;
+    sim.world.record.excuses.healthy = sim.world.now()..u64::MAX;
+    require_success(&mut sim.world);
     for_each_gateway(&mut sim, |driver| {
         driver.settings = Gateways {
             workloads: [false, true, true, true, true, true, true, false, false, false],

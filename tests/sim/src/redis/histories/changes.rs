@@ -19,11 +19,11 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    pub(crate) fn new(database: Database) -> Self {
+    pub(crate) fn new(database: Database, now: u64) -> Self {
         Self {
             database,
             cursor: "0".to_owned(),
-            mirror: Mirror::new(database.key(&PREFIX.into())),
+            mirror: Mirror::new(database.key(&PREFIX.into()), now),
             replies: 0,
         }
     }

@@ -151,6 +151,7 @@ fn a_start_after_a_mass_deletion_does_not_load_the_deleted_values() {
         if ending == "stop" {
             let local = sim.world.hosts[0].clock.at(sim.world.now());
             let Process::Daemon(daemon) = &mut sim.world.hosts[0].process else { panic!("the node is down") };
+            daemon.stopping = true;
             daemon.node.handle_command(local, Command::Stop).unwrap();
             sim.world.schedule_turn(0);
             sim.await_state("the node exits", |world| world.hosts[0].daemon().is_none()).unwrap();
