@@ -1,6 +1,7 @@
 //! The final phases of `--operations` and `--redis` runs.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use haystack_wire::message::backup::IDLE_MAX;
 use haystack_wire::message::data::TIMEOUT_MAX_MS;
@@ -20,6 +21,11 @@ pub(super) const IDLE_WITHIN: u64 = 60 * SECONDS;
 
 /// Extra time allowed for recovering a timed-out lock or freeing an expired key. It far exceeds a tick period.
 const SLACK: u64 = 20 * SECONDS;
+
+/// A gateway's timeout is itself an injected fault if it is shorter than this, or than this many delays of a link:
+/// contending transactions across partitions may then exceed it.
+const HEALTHY_TIMEOUT_MIN: Duration = Duration::from_millis(1_500);
+const HEALTHY_TIMEOUT_HOPS: u32 = 300;
 
 pub(crate) fn user_at(sim: &mut Cluster, at: usize) -> &mut User {
     sim.world.schedule_turn(at);
@@ -118,6 +124,10 @@ pub(crate) fn for_each_gateway(sim: &mut Cluster, mut visit: impl FnMut(&mut Dri
 /// From now on, no Redis command may fail while the cluster is healthy.
 pub(crate) fn require_success(world: &mut World) {
     let scenario = &world.scenario;
+    let timeout_min = HEALTHY_TIMEOUT_MIN.max(HEALTHY_TIMEOUT_HOPS * scenario.network.link_delay.1);
+    if scenario.redis.is_some_and(|gateways| gateways.timeout < timeout_min) {
+        return;
+    }
     let is_overfilled = scenario.memory_limit.or(scenario.storm_memory_limit).is_some();
     world.record.redis.borrow_mut().health =
         Health { time: world.record.excuses.healthy.clone(), is_overfilled };
