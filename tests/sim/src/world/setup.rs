@@ -151,9 +151,9 @@ const fn has_limited_keys(scenario: &Scenario) -> bool {
     scenario.sealed && !scenario.admins.is_scripted
 }
 
-/// Whether those keys are a user's. That needs the latest level.
+/// Whether those keys are a user's. Users cannot be added below the oldest level.
 pub(super) fn has_user(scenario: &Scenario) -> bool {
-    has_limited_keys(scenario) && scenario.previous_release.is_empty() && scenario.first_level.is_none()
+    has_limited_keys(scenario) && scenario.first_level.is_none_or(Level::is_served)
 }
 
 /// Whether the directory will get a configuration of its own, which replaces the one that the nodes start with.
