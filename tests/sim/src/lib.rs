@@ -60,3 +60,7 @@ pub use views::{Views, views, views_soak};
 // Only its features matter (Cargo.toml).
 #[cfg(test)]
 use csv as _;
+#[cfg(test)]
+use slog_async as _;
+#[cfg(test)]
+use x509_parser as _;

@@ -1,7 +1,7 @@
 //! Checks safety properties in every event-loop iteration of a daemon.
 
 mod evictions;
-pub(crate) mod exits;
+mod exits;
 pub(crate) mod media;
 
 use haystack_core::directory::machine::News as PlanNews;

@@ -44,6 +44,7 @@ pub(crate) mod replies;
 pub(crate) mod rings;
 mod roles;
 mod sequences;
+mod sightings;
 mod socket;
 mod threads;
 mod units;

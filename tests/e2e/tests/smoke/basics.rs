@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use haystack_e2e::process::haystackd;
 use haystack_e2e::smoke::{check_binary_value, check_exit_statuses};
 use haystack_e2e::{Dev, ports, text};
 use redis::TypedCommands as _;
@@ -24,15 +25,16 @@ fn binary_value_is_readable_through_every_daemon() {
 #[test]
 fn redis_and_native_clients_share_keys_that_outlast_a_restart_with_a_data_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let port = ports::reserve().to_string();
-    let flags = ["--data-dir", dir.path().to_str().unwrap(), "--resp-port", &port];
+    let [native_port, port] = [(); 2].map(|()| ports::reserve().to_string());
+    let args =
+        ["dev", "--data-dir", dir.path().to_str().unwrap(), "--port", &native_port, "--resp-port", &port];
     let client = redis::Client::open(format!("redis://127.0.0.1:{port}")).unwrap();
-    let dev = Dev::start(&flags);
+    let dev = Dev::spawn(&mut haystackd(&args));
     client.get_connection().unwrap().set("greeting", "hello").unwrap();
     assert_eq!(dev.ctl(&["get", "greeting"]).stdout, b"hello");
     assert_eq!(dev.stop(), Some(0));
 
-    let dev = Dev::start(&flags);
+    let dev = Dev::spawn(&mut haystackd(&args));
     assert_eq!(client.get_connection().unwrap().get("greeting").unwrap().as_deref(), Some("hello"));
     assert_eq!(dev.stop(), Some(0));
 }

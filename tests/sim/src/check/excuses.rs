@@ -1,4 +1,4 @@
-//! What can excuse an error, a reset or a late expiry: the time of the injected faults, and the ordered changes of partitions.
+//! What can excuse an error, a reset, an exit or a late expiry: the injected faults, and the ordered changes of partitions.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,11 +9,22 @@ use haystack_wire::message::plan::{PlanId, Purpose};
 
 use crate::scenario::{MILLIS, SECONDS};
 
+/// How long a partition keeps changes, unless its history's byte limit is reached first.
+pub(crate) const HISTORY_AGE: u64 = 300 * SECONDS;
+
 // The delays of expiry in docs/concepts/consistency.md#expiry.
 const MARGIN_PPM: u64 = 500;
 const FAILOVER_DELAY: u64 = 100 * MILLIS;
 /// This includes the greatest skew of correct simulated clocks.
 const SPLIT_DELAY: u64 = 1_100 * MILLIS + 900 * MILLIS;
+
+/// The faults that were injected into the disk jobs of one process.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DiskFaults {
+    pub(crate) has_failed_sync: bool,
+    /// The longest time for which a job was held.
+    pub(crate) longest_job: u64,
+}
 
 /// A split or a move of replicas. Its time ends with `u64::MAX` while it is under way.
 #[derive(Clone, Debug)]

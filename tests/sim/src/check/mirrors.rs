@@ -10,11 +10,10 @@ use bytes::Bytes;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::data::EventKind;
 
-use super::excuses::Excuses;
+use super::excuses::{Excuses, HISTORY_AGE};
 use super::model::Changed;
 use super::references::ReferenceLogs;
 use super::{Check, ensure};
-use crate::operations::watches::HISTORY_AGE;
 use crate::scenario::SECONDS;
 
 /// For how long after its decision a flush or a large commit may reach watchers in steps. A flush also deletes keys

@@ -14,12 +14,13 @@ use haystack_wire::message::data::{Action, Pattern, Transaction};
 use haystack_wire::slot::slot_of;
 
 use super::{finish, set_paused, split};
+use crate::check::excuses::HISTORY_AGE;
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
 use crate::lab;
 use crate::operations::calls::{self, op};
 use crate::operations::io::Io;
-use crate::operations::watches::{self, BULK_KEY, HISTORY_AGE, Habits};
+use crate::operations::watches::{self, BULK_KEY, Habits};
 use crate::operations::{User, appends, bank, expiry, listings};
 use crate::phases::restore_power;
 use crate::phases::workloads::{are_users_idle, check_operations, settle_operations, user_at};

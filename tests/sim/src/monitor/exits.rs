@@ -3,18 +3,11 @@
 use haystack_core::storage::Exit;
 use haystack_wire::storage::Revocation;
 
+use crate::check::excuses::DiskFaults;
 use crate::scenario::SECONDS;
 
 /// The shortest stall of a disk that may end a daemon: the documented minute, less the drift of a fast clock.
 const STALL_MIN: u64 = 58 * SECONDS;
-
-/// The faults that were injected into the disk jobs of one process.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct DiskFaults {
-    pub(crate) has_failed_sync: bool,
-    /// The longest time for which a job was held.
-    pub(crate) longest_job: u64,
-}
 
 /// What was done to a daemon.
 #[derive(Clone, Copy, Debug, Default)]

@@ -10,13 +10,12 @@ use haystack_wire::message::data::{Event, EventKind, Pattern};
 use super::Workload::Mixed;
 use super::calls::{self, op};
 use super::io::{Driver, Io};
+use crate::check::excuses::HISTORY_AGE;
 use crate::check::model::Changed;
 use crate::check::references::ReferenceLogs;
 use crate::check::{Check, Property, Violation, ensure};
 use crate::scenario::{MILLIS, SECONDS};
 
-/// How long a partition keeps changes, unless its history's byte limit is reached first.
-pub(crate) const HISTORY_AGE: u64 = 300 * SECONDS;
 /// The key whose large values overflow the history.
 pub(crate) const BULK_KEY: &str = "z";
 const BULK_BYTES: usize = 96 << 10;

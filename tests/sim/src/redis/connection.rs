@@ -4,12 +4,12 @@ use std::cell::{RefCell, RefMut};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_kit::Dice;
 use haystack_resp::{Protocol, Reply};
 
+use super::health::may_block;
 use super::replies::is_unavailable;
 use super::socket::{Death, Socket};
 use super::{Gateways, Ledger};
@@ -23,27 +23,6 @@ pub(crate) struct Connection {
     pub(super) socket: Rc<RefCell<Socket>>,
     pub(super) ledger: Rc<RefCell<Ledger>>,
     pub(super) gateway_death: Death,
-}
-
-/// Whether a command may wait for longer than the gateway's timeout.
-pub(super) fn may_block(command: &[String]) -> bool {
-    ["BL", "BR", "BZ"].iter().any(|start| command[0].starts_with(start))
-        || command.iter().any(|word| word == "BLOCK")
-}
-
-/// The time within which a gateway with this timeout must answer a command that does not block.
-pub(super) fn reply_within(command: &[String], timeout: Duration) -> Duration {
-    match &*command[0] {
-        // Each of its requests to the cluster has its own timeout, and the last request is repeated after a split.
-        "SCAN" => 3 * timeout,
-        // A paged flush makes several such requests to each partition.
-        "FLUSHDB" | "FLUSHALL" => 100 * timeout,
-        // A change that commits at the last moment still waits for the gateways' copies to lapse.
-        "FUNCTION" => timeout + haystack_resp::functions::LEASE,
-        // It waits for the partitions to confirm its prefixes (daemon/resp/src/execution/tracking.rs).
-        "CLIENT" if command.iter().any(|word| word == "BCAST") => Duration::from_secs(1),
-        _ => timeout,
-    }
 }
 
 /// Splits a line into a command's arguments.

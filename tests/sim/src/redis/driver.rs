@@ -13,8 +13,9 @@ use haystack_resp::{ConnectionId, Gateway, Pool, Port, Reply, Service};
 use haystack_wire::Instant;
 use haystack_wire::message::forward::Forwarded;
 
-use super::connection::{Connection, decode, may_block, reply_within};
+use super::connection::{Connection, decode};
 use super::flushes;
+use super::health::{may_block, reply_within};
 use super::roles::{self, Role, Task};
 use super::socket::{Life, Socket};
 use super::threads::Threads;

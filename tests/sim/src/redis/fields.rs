@@ -3,15 +3,13 @@
 //! Each field has one client, which gives it up after an unknown outcome. Some clients share a hash, so that others' fields
 //! expire between their reads and their commits. The model of the log checks that no field expires early.
 
-use std::ops::Range;
-
 use haystack_resp::Reply;
 
 use super::call::WriteOutcome;
 use super::connection::Connection;
 use super::replies::{number, unexpected};
+use super::sightings::Sighting;
 use super::units;
-use crate::check::excuses::Excuses;
 use crate::check::{Check, Violation, ensure};
 use crate::scenario::MILLIS;
 
@@ -52,27 +50,6 @@ struct Field {
     is_shared: bool,
     /// When its time to live had begun at the latest.
     renewed_at: u64,
-}
-
-/// A read that found a field with a time to live.
-#[derive(Debug)]
-pub(super) struct Sighting {
-    field: String,
-    /// From the reply that set the time to live until the start of the read.
-    life: Range<u64>,
-    ttl_ms: u64,
-}
-
-impl Sighting {
-    pub(super) fn check(&self, excuses: &Excuses) -> Check {
-        let Self { field, life, ttl_ms } = self;
-        ensure!(
-            !excuses.is_overdue(life, *ttl_ms),
-            Expiry,
-            "{field} had {ttl_ms} ms, and lived during {life:?}"
-        );
-        Ok(())
-    }
 }
 
 pub(super) async fn work(mut io: Connection) -> Check {
@@ -179,17 +156,4 @@ async fn step(io: &mut Connection, prefix: &str, field: &mut Field) -> Result<bo
         (None, _) => {}
     }
     Ok(true)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_field_that_outlives_its_deadline_needs_a_fault() {
-        let seen_after = |ms| Sighting { field: "h f".to_owned(), life: 0..ms * MILLIS, ttl_ms: 1_000 };
-        assert!(seen_after(1_100).check(&Excuses::none()).is_ok());
-        assert!(seen_after(1_200).check(&Excuses::none()).is_err());
-        assert!(seen_after(1_200).check(&Excuses::default()).is_ok());
-    }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use haystack_resp::Reply;
 
-use super::connection::{may_block, reply_within};
 use crate::check::{Check, ensure};
 
 /// The errors that workloads provoke, as they would in Redis. Their own checkers decide whether each is right.
@@ -16,6 +15,27 @@ const PROVOKED: [&str; 5] = [
     "ERR Function not found",
     "ERR Library not found",
 ];
+
+/// Whether a command may wait for longer than the gateway's timeout.
+pub(super) fn may_block(command: &[String]) -> bool {
+    ["BL", "BR", "BZ"].iter().any(|start| command[0].starts_with(start))
+        || command.iter().any(|word| word == "BLOCK")
+}
+
+/// The time within which a gateway with this timeout must answer a command that does not block.
+pub(super) fn reply_within(command: &[String], timeout: Duration) -> Duration {
+    match &*command[0] {
+        // Each of its requests to the cluster has its own timeout, and the last request is repeated after a split.
+        "SCAN" => 3 * timeout,
+        // A paged flush makes several such requests to each partition.
+        "FLUSHDB" | "FLUSHALL" => 100 * timeout,
+        // A change that commits at the last moment still waits for the gateways' copies to lapse.
+        "FUNCTION" => timeout + haystack_resp::functions::LEASE,
+        // It waits for the partitions to confirm its prefixes (daemon/resp/src/execution/tracking.rs).
+        "CLIENT" if command.iter().any(|word| word == "BCAST") => Duration::from_secs(1),
+        _ => timeout,
+    }
+}
 
 /// When commands must succeed. The default is never.
 #[derive(Clone, Debug, Default)]

@@ -7,11 +7,11 @@ use haystack_wire::database::Database;
 use haystack_wire::message::data::Change;
 
 use super::call::WriteOutcome;
-use super::fields::Sighting;
 use super::health::Health;
 use super::histories::{
     caches, changes, dependencies, flushes, functions, groups, listings, messages, models, queues, wakeups,
 };
+use super::sightings::Sighting;
 use crate::check::excuses::Excuses;
 use crate::check::model::{Commit, Eviction};
 use crate::check::references::ReferenceLogs;

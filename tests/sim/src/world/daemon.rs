@@ -11,9 +11,9 @@ use haystack_core::storage::{Completion, Job};
 use haystack_wire::message::directory::BootstrapProposal;
 use haystack_wire::message::shared::SharedConfig;
 
+use crate::check::excuses::DiskFaults;
 use crate::check::maps::MapWatch;
 use crate::check::replica::Watch;
-use crate::monitor::exits::DiskFaults;
 
 /// A daemon's process.
 #[derive(Debug)]

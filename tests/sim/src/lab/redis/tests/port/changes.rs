@@ -6,7 +6,7 @@ use haystack_wire::message::data::Pattern;
 
 use super::blocking::block;
 use super::*;
-use crate::operations::watches::HISTORY_AGE;
+use crate::check::excuses::HISTORY_AGE;
 use crate::scenario::{MILLIS, SECONDS};
 
 /// A client's prefix and cursor.
