@@ -20,10 +20,15 @@ const LARGE: u64 = 9000;
 
 /// A node with four partitions, and a connection to its Redis port.
 pub(super) fn with_redis_port(flags: &[&str]) -> (Cluster, redis::Connection) {
+    let (cluster, client) = with_redis_client(flags);
+    (cluster, poll("the Redis port", || client.get_connection().ok()))
+}
+
+/// Like [`with_redis_port`], for a test that must connect again, as after a full restore.
+pub(super) fn with_redis_client(flags: &[&str]) -> (Cluster, redis::Client) {
     let port = ports::address();
     let cluster = Cluster::found(1, &[&["--partitions=4", "--resp", &port], flags].concat());
-    let client = redis::Client::open(format!("redis://{port}")).unwrap();
-    (cluster, poll("the Redis port", || client.get_connection().ok()))
+    (cluster, redis::Client::open(format!("redis://{port}")).unwrap())
 }
 
 /// Runs a Redis command line, split at spaces.

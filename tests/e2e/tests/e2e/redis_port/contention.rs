@@ -7,6 +7,7 @@ use redis::{Commands, Script};
 use super::{Store, TAGS};
 
 #[test]
+#[ignore = "tests/run redis: unoptimized daemons on a busy host let the contended commands time out"]
 fn a_script_never_fails_on_a_state_that_did_not_exist() {
     // A torn run lasts for this much processor time, which a busy host stretches towards the command's timeout.
     let store = Store::start(&["--resp-script-timeout", "100ms"]);

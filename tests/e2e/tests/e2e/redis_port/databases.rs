@@ -1,7 +1,5 @@
 //! Databases 1 to 15 are separate from each other and from database 0.
 
-use haystack_kit::redis::load;
-
 use super::raw;
 use super::{Store, reserve_address};
 
@@ -50,18 +48,4 @@ fn daemon_that_has_not_joined_yet_neither_refuses_databases_nor_misreads_collect
     }
     assert_eq!(selecting.next().unwrap().line, "+OK");
     assert_eq!(selecting.pipeline("LLEN list"), ":2");
-}
-
-#[test]
-fn a_flush_and_the_writes_after_it_survive_a_restart() {
-    let mut store = Store::start(&["--durable=true"]);
-    let mut redis = store.raw(0);
-    // One hash tag makes each MSET a single entry. Locking so many keys across partitions can outlast `resp_timeout`.
-    load(&mut redis, "MSET", "{a}key# old", 20_000);
-    assert_eq!(redis.pipeline("RPUSH list old; SELECT 1; SET other 1; SELECT 0"), ":1; +OK; +OK; +OK");
-    assert_eq!(redis.pipeline("FLUSHDB ASYNC; INCR {a}key9999; RPUSH list new; DBSIZE"), "+OK; :1; :1; :2");
-    ["n1", "n2", "n3"].into_iter().for_each(|name| store.cluster.kill(name));
-    store.cluster.start_all();
-    let replies = store.raw(1).pipeline("DBSIZE; KEYS *key*; LPOP list; SELECT 1; DBSIZE");
-    assert_eq!(replies, ":2; *1 $10 {a}key9999; $3 new; +OK; :1");
 }

@@ -4,6 +4,7 @@ use haystack_e2e::process::outcome;
 
 use super::super::caches::interfere;
 use super::*;
+use crate::commands::collections::with_redis_client;
 use crate::commands::restore;
 
 /// The variables that name the servers which can expire fields.
@@ -59,7 +60,7 @@ pub(in super::super) fn dates(connection: &mut redis::Connection) -> [Vec<i64>; 
 #[ignore = "tests/run e2e: needs Valkey 9 and Redis 8"]
 fn dates_stay_exact_through_an_import_a_backup_and_an_export() {
     for [from, to] in [[VALKEY_9, REDIS_8], [REDIS_8, VALKEY_9]] {
-        let [(source, _), (target, mut ours)] = [(); 2].map(|()| with_redis_port(&[]));
+        let [(source, _), (target, client)] = [(); 2].map(|()| with_redis_client(&[]));
         let [mut from, mut to] = [from, to].map(Redis::start_release);
         fill_dated(&mut from.connection);
         from.run("ACL SETUSER reader on >secret ~* +@read +info +select");
@@ -71,8 +72,7 @@ fn dates_stay_exact_through_an_import_a_backup_and_an_export() {
         for line in [format!("restore {file}"), format!("restore --prefix= {file}")] {
             ok(&target, "delete --prefix= --yes");
             ok(&target, &line);
-            poll("the Redis port", || redis::cmd("DBSIZE").exec(&mut ours).ok());
-            assert!(dates(&mut ours) == original, "{line}");
+            assert!(dates(&mut connect(&client)) == original, "{line}");
         }
         assert_eq!(counts(&export(&target, &to.address, 0)), [2, 0, 2]);
         assert!(dates(&mut to.connection) == original);
@@ -88,20 +88,21 @@ fn dates_stay_exact_through_an_import_a_backup_and_an_export() {
 
 #[test]
 fn a_restore_leaves_out_the_fields_that_have_expired_since_the_backup() {
-    let [(source, mut theirs), (target, mut ours)] = [(); 2].map(|()| with_redis_port(&[]));
+    let (source, mut theirs) = with_redis_port(&[]);
+    let (target, client) = with_redis_client(&[]);
     let hashes = [("all", 2, 1), ("all-large", LARGE, 1), ("some", 4, 2), ("some-large", LARGE, 2)];
     for (key, count, step) in hashes {
         let hours = |number| if number % step == 0 { 1 } else { 3 };
         set_fields(&mut theirs, key, count, |number| Some(("EX", hours(number) * HOUR)));
     }
     let file = restore::redated(&restore::backup(&source), -2);
-    let lengths = |ours: &mut redis::Connection| {
-        poll("the Redis port", || redis::cmd("DBSIZE").exec(ours).ok());
-        hashes.map(|(key, ..)| call::<usize>(ours, &format!("HLEN {key}")))
-    };
+    let lengths =
+        |ours: &mut redis::Connection| hashes.map(|(key, ..)| call::<usize>(ours, &format!("HLEN {key}")));
     let restore = |flags| restore::restore(&target, flags, &file, 0).0;
 
     let report = restore("");
+    // A full restore closes the connections if it lasts long enough.
+    let mut ours = connect(&client);
     assert_eq!([&report["restored"], &report["dropped"]], [2, 2]);
     assert_eq!(lengths(&mut ours), [0, 0, 2, LARGE / 2]);
     assert!((1..=HOUR).contains(&call::<[i64; 1]>(&mut ours, "HTTL some-large FIELDS 1 1")[0]));
@@ -119,6 +120,7 @@ fn a_restore_leaves_out_the_fields_that_have_expired_since_the_backup() {
     call::<()>(&mut ours, "FLUSHALL");
     let report = restore("--keep-expired");
     assert_eq!([&report["restored"], &report["dropped"], &report["expired"]], [4, 0, 2]);
+    let mut ours = connect(&client);
     assert_eq!(lengths(&mut ours), [2, LARGE, 4, LARGE]);
     assert!((2 * HOUR..=3 * HOUR).contains(&call::<[i64; 1]>(&mut ours, "HTTL some FIELDS 1 1")[0]));
 }
