@@ -113,6 +113,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "tests/run long"]
     fn a_dead_member_holds_up_only_the_levels_above_the_oldest() {
         for number in [4, 8] {
             let mut sim = upgrade_with_a_dead_member(number.into(), Level::new(number));
@@ -122,6 +123,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "tests/run long"]
     fn a_level_that_may_hide_keys_is_left_to_the_operator() {
         let first = Level::new(3);
         let mut sim = upgrade_with_a_dead_member(1, first);

@@ -48,6 +48,7 @@ fn a_joiner_of_an_old_release_is_refused_until_it_is_upgraded() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_low_feature_level_keeps_redis_clients_out_until_it_is_raised() {
     let remedies = [
         (3, "run `haystackctl upgrade finalize`"),

@@ -111,6 +111,7 @@ fn a_joiner_that_only_gossip_knows_reports_its_state_once_it_is_linked() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_wiped_founder_waits_for_bootstrap_until_it_reaches_a_member() {
     let mut operator = Operator::of(in_memory(5));
     for member in 0..3 {
@@ -152,6 +153,7 @@ fn a_second_daemon_of_one_name_is_reported_until_it_stops() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_daemon_with_the_name_of_a_lost_node_joins_once_that_is_removed() {
     let mut operator = Operator::of(with_joiner(quiet(3), Provisioning::UsedName(1)));
     let node = operator.sim.world.id_at(1).unwrap();

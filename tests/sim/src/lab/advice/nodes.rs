@@ -84,6 +84,7 @@ fn a_removed_process_that_returns_rejoins_after_a_restart() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn removed_processes_with_the_majority_of_a_partition_stop_serving_it_when_they_return() {
     let mut scenario = in_memory(5);
     scenario.admins.administrators = 2;

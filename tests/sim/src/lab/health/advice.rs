@@ -58,6 +58,7 @@ fn check(scenario: Scenario, sickness: Sickness, symptom: &str, truth: RangeIncl
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn packet_loss_is_reported_until_the_link_is_repaired() {
     check(idle(), Sickness::Links(LOSS), "it loses", 15.0..=45.0, "Check its network interface and its link");
 }

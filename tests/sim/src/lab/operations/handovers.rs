@@ -17,6 +17,7 @@ const ROUND_TRIP: u64 = MILLIS;
 const SYNC: u64 = MILLIS;
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_handover_among_many_waiters_takes_two_log_entries_whose_commits_overlap() {
     const WAITERS: usize = 48;
     let mut scenario = scenario(1, Mutations::none());

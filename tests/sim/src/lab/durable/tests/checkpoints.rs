@@ -63,6 +63,7 @@ fn restart(sim: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn short_writes_bound_the_replay_by_their_number_across_restarts_and_slow_checkpoints() {
     // The budget covers 3,280 of the cheapest writes, which fill about half of `log_min`.
     const ENTRIES_MAX: u64 = 3_280 * 3 / 2;
@@ -131,6 +132,7 @@ fn deleting_long_values_shrinks_the_files_without_further_writes() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_start_after_a_mass_deletion_does_not_load_the_deleted_values() {
     const VALUES: u64 = 24;
     for ending in ["none", "stop", "crash"] {

@@ -130,11 +130,13 @@ fn twenty_backups_balance_at_a_round_trip_of_1_ms() -> Check {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn twenty_backups_balance_at_a_round_trip_of_200_ms() -> Check {
     check_backups(20, 200 * MILLIS)
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn backups_balance_at_a_round_trip_of_800_ms() -> Check {
     check_backups(3, 800 * MILLIS)
 }
@@ -152,6 +154,7 @@ fn backup_survives_a_failover_during_its_hold() -> Check {
 /// The probes are quick, so only the doubling of the limit lets an attempt succeed. The second cool-down outlasts a probe's
 /// timeout.
 #[test]
+#[ignore = "tests/run long"]
 fn backup_finishes_although_every_hold_or_release_is_late() -> Check {
     for step in [Step::Hold, Step::Release] {
         let mut busy = Busy { timeout: 700 * MILLIS, ..Busy::start(20 * MILLIS)? };
@@ -177,6 +180,7 @@ fn backup_finishes_although_every_hold_or_release_is_late() -> Check {
 
 /// The round trip outlasts the time for which one probe delays large commits.
 #[test]
+#[ignore = "tests/run long"]
 fn distant_backup_finishes_under_constant_large_commits() -> Check {
     let mut busy = Busy::start(20 * MILLIS)?;
     for slot in SLOTS {

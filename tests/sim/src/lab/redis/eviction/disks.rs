@@ -111,6 +111,7 @@ impl Rig {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_cache_shrinks_before_the_disks_are_low() {
     let mut rig = Rig::new(1, &[SMALL; 3]);
     rig.churn(2 * SMALL, PAGE).unwrap();
@@ -119,6 +120,7 @@ fn a_cache_shrinks_before_the_disks_are_low() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_cache_shrinks_for_the_disk_of_one_follower() {
     let mut rig = Rig::new(1, &[SMALL, LARGE, LARGE]);
     lead(&mut rig.sim, PARTITION, 1).unwrap();
@@ -127,6 +129,7 @@ fn a_cache_shrinks_for_the_disk_of_one_follower() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn many_partitions_leave_a_cache_more_of_the_disk() {
     let mut rig = Rig::new(8, &[SMALL, LARGE, SMALL, LARGE]);
     rig.churn(2 * SMALL, PAGE).unwrap();
@@ -134,6 +137,7 @@ fn many_partitions_leave_a_cache_more_of_the_disk() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn tiny_values_count_by_their_size_on_disk() {
     let mut rig = Rig::new(1, &[SMALL; 3]);
     rig.churn(2 * CARRIED, 1).unwrap();
@@ -142,6 +146,7 @@ fn tiny_values_count_by_their_size_on_disk() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_cache_follows_the_space_that_another_program_takes_and_returns() {
     let mut rig = Rig::new(1, &[SMALL; 3]);
     rig.churn(SMALL, PAGE).unwrap();
@@ -159,6 +164,7 @@ fn a_cache_follows_the_space_that_another_program_takes_and_returns() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_follower_that_loses_its_free_space_under_load_stays_a_replica() {
     let mut rig = Rig::new(1, &[LARGE; 3]);
     lead(&mut rig.sim, PARTITION, 1).unwrap();
@@ -183,6 +189,7 @@ fn a_follower_that_no_eviction_can_help_causes_none() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn nodes_that_start_without_room_for_a_checkpoint_evict_until_one_fits() {
     let mut rig = Rig::without_rule(1, &[LARGE; 3]);
     rig.churn(2 * CARRIED, PAGE).unwrap();
@@ -199,6 +206,7 @@ fn nodes_that_start_without_room_for_a_checkpoint_evict_until_one_fits() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn protected_data_displaces_a_cache_and_is_refused_once_it_fills_the_disks() {
     let mut rig = Rig::new(1, &[SMALL; 3]);
     rig.churn(2 * CARRIED, PAGE).unwrap();
@@ -210,6 +218,7 @@ fn protected_data_displaces_a_cache_and_is_refused_once_it_fills_the_disks() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_new_rule_relieves_disks_that_are_already_low() {
     let mut rig = Rig::without_rule(1, &[SMALL; 3]);
     connect(&mut rig.sim, 0, |mut io| async move {

@@ -52,6 +52,7 @@ fn subscribers_per_gateway(sim: &mut Cluster) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn an_unavailable_mailbox_fails_only_its_database_and_delivery_resumes() {
     let (ref mut sim, host) = start(0);
     let early = subscribe(sim, 1, 0);

@@ -65,6 +65,7 @@ fn a_held_site_resumes_when_its_link_returns() -> Check {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn one_command_resumes_a_held_site() -> Check {
     let sim = &mut hold_main_site(1)?;
     let target = AdminTarget::Node(sim.world.id_at(MAIN[1]).unwrap());
@@ -162,6 +163,7 @@ fn status_names_a_promotion_until_the_old_site_is_back() -> Check {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_node_that_missed_the_finalization_releases_no_other() -> Check {
     let mut scenario = scenario(3, 2);
     scenario.shape.zones = 2;
@@ -255,6 +257,7 @@ fn check_ages(restarts: bool) -> Check {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn the_lag_is_the_age_of_the_oldest_missing_write() -> Check {
     check_ages(false)
 }

@@ -56,6 +56,7 @@ fn a_blind_write_inherits_nothing_from_an_expired_key() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_hot_key_takes_blind_writes_unless_they_would_invalidate_txns() {
     for (other, expected) in [("HSET hot other 1", 600..601), ("HINCRBY hot other 1", 0..30)] {
         let store = Store::start();

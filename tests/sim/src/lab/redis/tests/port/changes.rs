@@ -173,6 +173,7 @@ fn a_waiting_call_hears_of_a_write_soon_after_a_failover_and_after_a_split() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn waiting_calls_share_one_poll_and_come_back_without_a_request() {
     let store = Store::start();
     let writer = &mut store.raw(1);

@@ -30,6 +30,7 @@ fn client_of(store: &Store, library: &str) -> Raw {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn each_library_gets_its_error_shortly_before_its_own_timeout() {
     let limits_ms = [
         ("redis-rb", 850),

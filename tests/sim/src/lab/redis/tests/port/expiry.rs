@@ -46,6 +46,7 @@ fn a_step_of_the_wall_clocks_does_not_move_an_expiry() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_failover_delays_an_expiry_by_at_most_a_heartbeat() {
     check_delay(|store| {
         store.kill(0);
@@ -63,6 +64,7 @@ fn a_split_delays_an_expiry_by_about_a_second() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_restart_delays_an_expiry_by_about_a_second() {
     check_delay(|store| {
         store.restart_all();

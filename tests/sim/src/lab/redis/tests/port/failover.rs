@@ -103,6 +103,7 @@ fn scan_cursor_stays_valid_across_daemons_and_partition_splits() {
 const DATE: u64 = 4_102_444_800_123;
 
 #[test]
+#[ignore = "tests/run long"]
 fn dates_survive_other_writes_failovers_and_restarts() {
     let store = Settings { is_durable: true, ..Settings::default() }.start();
     for daemon in 0..3 {

@@ -264,6 +264,7 @@ fn removal_keeps_pace_with_writers() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_hash_that_is_always_locked_loses_its_fields() {
     const WRITERS: usize = 6;
     let store = Settings { is_durable: false, ..Settings::default() }.start();
@@ -302,6 +303,7 @@ fn a_mass_expiry_in_one_hash_does_not_hold_up_another() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn watch_succeeds_on_a_hash_whose_fields_expire_steadily() {
     let longest = longest_time_without_a_commit();
     assert!(longest < 1200 * MILLIS, "no commit for {longest} ns");
@@ -310,6 +312,7 @@ fn watch_succeeds_on_a_hash_whose_fields_expire_steadily() {
 /// The schedule removes fields only ten times per second. If that fails a commit, transactions take latches for a second.
 /// Each latch removes the due fields, and so fails its own `WATCH`.
 #[test]
+#[ignore = "tests/run long"]
 #[should_panic(expected = "known fault: expiring fields starve a WATCH")]
 fn only_the_schedule_fails_a_watch_on_a_hash_whose_fields_expire_steadily() {
     let longest = longest_time_without_a_commit();

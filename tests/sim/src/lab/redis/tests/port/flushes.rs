@@ -19,6 +19,7 @@ fn await_freeing(store: &Store) {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_flush_answers_before_its_keys_are_freed_and_spares_later_writes() {
     let store = Store::start();
     let redis = &mut store.raw(0);
@@ -81,6 +82,7 @@ fn steady_transactions_across_partitions_do_not_starve_a_flush() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_flush_outwaits_a_large_write_without_delaying_small_ones() {
     let store = Settings { partitions: 2, ..Settings::default() }.start();
     let [mut loader, mut flusher, mut writer] = [0, 1, 2].map(|daemon| store.raw(daemon));
@@ -186,4 +188,18 @@ fn a_flush_spares_locks_that_a_split_has_moved_or_a_restart_has_loaded() {
     flush(redis);
     store.restart_all();
     flush(&mut store.raw(1));
+}
+
+#[test]
+#[ignore = "tests/run long"]
+fn a_flush_and_the_writes_after_it_survive_a_restart() {
+    let store = Settings { is_durable: true, ..Settings::default() }.start();
+    let mut redis = store.raw(0);
+    // One hash tag makes each MSET a single entry.
+    load(&mut redis, "MSET", "{a}key# old", 20_000);
+    assert_eq!(redis.pipeline("RPUSH list old; SELECT 1; SET other 1; SELECT 0"), ":1; +OK; +OK; +OK");
+    assert_eq!(redis.pipeline("FLUSHDB ASYNC; INCR {a}key9999; RPUSH list new; DBSIZE"), "+OK; :1; :1; :2");
+    store.restart_all();
+    let replies = store.raw(1).pipeline("DBSIZE; KEYS *key*; LPOP list; SELECT 1; DBSIZE");
+    assert_eq!(replies, ":2; *1 $10 {a}key9999; $3 new; +OK; :1");
 }

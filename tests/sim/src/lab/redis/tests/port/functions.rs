@@ -170,6 +170,7 @@ fn libraries_are_limited_in_size_and_change_only_outside_transactions() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn steady_calls_never_wait_for_the_registry_and_rarely_read_it() {
     let store = Settings { partitions: 1, ..Settings::default() }.start();
     let redis = &mut store.raw((store.leader(REGISTRY).unwrap() + 1) % 3);

@@ -218,6 +218,7 @@ fn every_command_is_refused_for_each_key_outside_the_prefix() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn no_other_command_shows_or_changes_the_data_of_others() {
     let marked = Marked::start();
     let mut subscriber = marked.store.login("root");

@@ -90,6 +90,7 @@ fn a_contended_key_has_an_idle_time() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_script_that_runs_again_does_not_take_a_rewritten_key_for_idle() {
     let store = Store::start();
     check(&mut store.raw(0), "CONFIG SET maxmemory-policy allkeys-lru", "+OK");

@@ -31,6 +31,7 @@ fn beside_writes(store: &Store, write: impl AsyncFn(&mut Raw, usize, usize), tas
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn scripts_that_count_keys_sell_each_seat_once() {
     on_both_layouts(|store| {
         let replies = store.concurrently(32, async |client| {
@@ -119,6 +120,7 @@ fn a_script_gets_an_undeclared_key_that_transactions_write_together_with_its_sco
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_listing_gives_way_to_a_bulk_script_that_has_a_later_partition_and_needs_an_earlier_one() {
     let store = Store::start();
     // The increments make the bulk script take a latch on its declared key.

@@ -152,6 +152,7 @@ fn reset_quit_and_kill_end_a_monitor_and_free_its_place() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn long_commands_are_cut_off_and_a_monitor_that_does_not_read_is_disconnected() {
     let store = Settings::single(1).start();
     let monitor = &mut monitoring(store.raw(0));

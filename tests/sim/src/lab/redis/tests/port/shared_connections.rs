@@ -56,6 +56,7 @@ fn statistics(redis: &mut Raw) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_pipeline_has_the_replies_and_statistics_of_requests_that_wait() {
     for partitions in [1, 4] {
         let stores = [(); 2].map(|()| Settings { partitions, ..Settings::default() }.start());

@@ -65,6 +65,7 @@ fn uncertain_writes(fate: Fate) -> (Store, Vec<(String, String)>) {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_ticket_resolves_to_whether_its_write_was_applied() {
     for (fate, expected) in [(Fate::Applied, ":1"), (Fate::Lost, ":0")] {
         let (store, tickets) = uncertain_writes(fate);

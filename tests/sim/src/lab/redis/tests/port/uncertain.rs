@@ -55,6 +55,7 @@ fn no_kind_of_write_overtakes_an_uncertain_one_that_waits_for_disks() {
 
 /// Such a client would repeat a command on a new connection, if it got `LOADING`.
 #[test]
+#[ignore = "tests/run long"]
 fn an_uncertain_write_holds_back_only_the_writes_of_its_connection_and_only_until_it_is_settled() {
     let Stuck { store, mut holder, mut other, lock, followers } =
         Stuck::new("redis-py", |store, at| store.set_paused(at, true));
@@ -71,6 +72,7 @@ fn an_uncertain_write_holds_back_only_the_writes_of_its_connection_and_only_unti
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_kill_is_not_confirmed_until_the_uncertain_write_of_its_victim_is_settled() {
     let Stuck { store, mut holder, mut other, followers, .. } =
         Stuck::new("ioredis", |store, at| store.set_paused(at, true));

@@ -80,6 +80,7 @@ fn every_read_only_command_is_listed() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_command_counts_the_same_however_it_is_sent() {
     let store = start(Settings::single(4));
     let redis = &mut store.raw(0);
@@ -153,6 +154,7 @@ fn no_touch_is_shown_as_a_flag_until_a_reset() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
 fn a_key_that_is_only_inspected_is_evicted_while_one_that_is_read_stays() {
     let store = start(Settings { memory_limit: Some(2 << 20), ..Settings::single(1) });
     let redis = &mut store.raw(0);
