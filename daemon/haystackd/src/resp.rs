@@ -3,6 +3,7 @@
 //! Each thread is an ordinary client of the cluster, with its own UDP socket. It reaches its own node through the
 //! [local channel](crate::local).
 
+mod admission;
 mod buffers;
 mod date;
 mod host_password;

@@ -18,6 +18,7 @@ use rustls::ServerConfig;
 use slog::{Logger, info, warn};
 use socket2::SockRef;
 
+use super::admission::Admission;
 use super::buffers::KernelBuffers;
 use super::date::MajorityDate;
 use super::listener::Listener;
@@ -74,8 +75,6 @@ pub(super) struct Server {
     buffer_watch: BufferWatch,
     is_stopping: bool,
     may_exit: bool,
-    /// Until the users are known to be current, new connections wait in the listeners' queues.
-    is_informed: bool,
     /// Only the first thread has listeners, until the daemon stops.
     listeners: Vec<Listener>,
     /// When to accept next, if connections may be waiting.
@@ -85,7 +84,7 @@ pub(super) struct Server {
     is_listening_resigned: bool,
     logged: Service,
     needs_restore: bool,
-    level: Option<Level>,
+    admission: Admission,
     date: MajorityDate,
     tls: Option<Arc<ServerConfig>>,
     sentinel_needs_tls: bool,
@@ -135,7 +134,7 @@ impl Server {
             is_listening_resigned: false,
             logged: Service::Pending,
             needs_restore: false,
-            level: None,
+            admission: Admission::new(config.timeout),
             date: MajorityDate::default(),
             refusals: Refusals::default(),
             working_since: None,
@@ -150,7 +149,6 @@ impl Server {
             buffer_watch: BufferWatch::new(memory.clone()),
             is_stopping: false,
             may_exit: false,
-            is_informed: false,
             listeners,
             accept_at: None,
             tls: config.tls.as_ref().map(|tls| Arc::clone(&tls.config)),
@@ -239,22 +237,12 @@ impl Server {
     }
 
     fn next_accept(&self) -> Option<Instant> {
-        self.accept_at.filter(|_| self.service == Service::Serving && self.is_informed)
-    }
-
-    /// What the listeners must do. The gateway's commands need at least the oldest feature level.
-    fn wanted_service(&self) -> Service {
-        match (self.level, self.gateway.service()) {
-            (Some(level), _) if !level.is_served() => Service::Isolated,
-            (None, Service::Serving) => Service::Pending,
-            (_, service) => service,
-        }
+        self.accept_at.filter(|_| self.service == Service::Serving && self.admission.is_informed)
     }
 
     /// Makes the listeners follow the gateway. After an error, the next iteration tries again.
     #[cold]
-    fn update_service(&mut self, mailbox: &Mailbox) {
-        let service = self.wanted_service();
+    fn update_service(&mut self, service: Service, mailbox: &Mailbox) {
         let is_resigning = self.gateway.is_resigning();
         let is_isolated = service == Service::Isolated;
         let result = self.listeners.iter_mut().try_for_each(|it| {
@@ -272,8 +260,11 @@ impl Server {
         match (result, std::mem::replace(&mut self.logged, service), service) {
             (Err(error), ..) => warn!(self.log, "cannot open or close the Redis port"; "error" => %error),
             (_, _, Service::Serving) => info!(self.log, "accepting Redis clients"),
-            _ if let Some(reason) = self.level.and_then(Level::obstacle) => {
+            _ if let Some(reason) = self.admission.level.and_then(Level::obstacle) => {
                 warn!(self.log, "refusing Redis and Sentinel clients"; "reason" => reason)
+            }
+            _ if self.admission.awaits_node() => {
+                warn!(self.log, "refusing Redis and Sentinel clients until this node reaches its peers")
             }
             (_, Service::Pending, _) => {
                 info!(self.log, "refusing Redis and Sentinel clients until a partition answers")
@@ -354,7 +345,7 @@ impl Server {
                 users.into_iter().for_each(|users| self.gateway.set_users(users));
                 self.tls = tls;
                 self.gateway.set_memory_limit(memory_limit);
-                self.is_informed = is_informed;
+                self.admission.is_informed = is_informed;
                 drop(ack);
                 mailbox.wake_node();
             }
@@ -369,7 +360,7 @@ impl Server {
             Order::ExpectService => self.gateway.expect_service(now),
             Order::ResumeLogins => self.gateway.resume_logins(),
             Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
-            Order::Level(level) => self.level = level,
+            Order::Level(level) => self.admission.level = level,
             Order::Date(date) => self.date = date,
             Order::Node(node) => self.gateway.set_node(node),
             Order::Resign(is_resigning) => self.gateway.set_resigning(now, is_resigning),
@@ -414,12 +405,13 @@ impl Server {
         }
         self.gateway.run(now, self.date.correct(now, clock::unix_millis()));
         // This precedes the closes, since clients reconnect at once.
-        let is_current = self.wanted_service() == self.service
+        let service = self.admission.review(now, self.gateway.service());
+        let is_current = service == self.service
             && self.gateway.is_resigning() == self.is_listening_resigned
             // The listeners begin closed, so a refusal from the start changes only the log.
             && (self.service == self.logged || self.service == Service::Pending);
         if !is_current && !self.listeners.is_empty() {
-            self.update_service(mailbox);
+            self.update_service(service, mailbox);
         }
         if self.gateway.poll_has_attempts() {
             mailbox.wake_password_thread();
