@@ -91,19 +91,28 @@ fn administer(
     target: AdminTarget,
     request: impl Into<Control>,
 ) -> Result<bool, Violation> {
+    Ok(await_verdict(sim, target, request)? == Some(true))
+}
+
+/// Like [`administer`], but returns `None` if the request was neither done nor refused.
+fn await_verdict(
+    sim: &mut Cluster,
+    target: AdminTarget,
+    request: impl Into<Control>,
+) -> Result<Option<bool>, Violation> {
     let request = Request::admin(target, request);
     for _ in 0..20 {
         if let Ok(Answer::Admin(reply)) = ask(sim, sim.world.administrators().start, request.clone())?.outcome
         {
             match *reply {
-                AdminReply::Done(_) => return Ok(true),
-                AdminReply::Refused(_) => break,
+                AdminReply::Done(_) => return Ok(Some(true)),
+                AdminReply::Refused(_) => return Ok(Some(false)),
                 _ => {}
             }
         }
         sim.pass(200 * MILLIS)?;
     }
-    Ok(false)
+    Ok(None)
 }
 
 /// Ends a scenario: heals all faults, requires every group to be repaired and writable, reads every key, and checks the

@@ -15,7 +15,7 @@ use super::shared::configure;
 use super::{finish, scenario};
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
-use crate::lab::{self, administer};
+use crate::lab::{self, await_verdict};
 use crate::scenario::SECONDS;
 use crate::world::World;
 
@@ -63,8 +63,10 @@ pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Che
     sim.pass(2 * SECONDS)?;
     sim.world.start_at(2, sim.world.now());
     sim.pass(2 * SECONDS)?;
-    let is_raised = administer(&mut sim, AdminTarget::Any, Maintenance::RaiseLevel { level: NEXT.number() })?;
-    ensure!(!is_raised, Configuration, "the feature level was raised above what a member supports");
+    // No replica could decode this level, so the command would never be appended. Only the refusal shows the check.
+    let raise = Maintenance::RaiseLevel { level: NEXT.number() };
+    let is_refused = await_verdict(&mut sim, AdminTarget::Any, raise)? == Some(false);
+    ensure!(is_refused, Configuration, "a feature level above what a member supports was not refused");
     require_rollback_possible(&mut sim, SECONDS, "above what a member supports")?;
     finish(&mut sim)
 }
@@ -91,6 +93,7 @@ mod tests {
     use haystack_core::node::Unready;
 
     use super::*;
+    use crate::lab::administer;
 
     /// Stops a cluster of the previous release that is at `first`, and starts two of its three hosts with a later one.
     fn upgrade_with_a_dead_member(seed: u64, first: Level) -> Cluster {
