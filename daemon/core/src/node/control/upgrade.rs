@@ -28,6 +28,8 @@ pub(super) struct Upgrade {
     next_review: Instant,
     /// The level at the latest review.
     known: Option<Level>,
+    /// The level that the latest review asked for.
+    requested: Option<Level>,
     log: Logger,
 }
 
@@ -37,6 +39,7 @@ impl Upgrade {
             finalizer: Finalizer::new(config.finalize_after),
             next_review: Instant::ZERO,
             known: None,
+            requested: None,
             log,
         }
     }
@@ -54,8 +57,13 @@ impl Upgrade {
         if current.may_hide_keys() || !cluster.config().raises_level {
             return None;
         }
-        let level = if current.is_served() { self.level_due(cx, cluster)? } else { Level::OLDEST };
-        (!current.includes(level)).then_some(Maintenance::RaiseLevel { level: level.number() })
+        let due = if current.is_served() { self.level_due(cx, cluster) } else { Some(Level::OLDEST) };
+        let previous = std::mem::replace(&mut self.requested, due.filter(|due| !current.includes(*due)));
+        let level = self.requested?.number();
+        if previous != self.requested {
+            info!(self.log, "requesting a higher feature level"; "level" => level);
+        }
+        Some(Maintenance::RaiseLevel { level })
     }
 
     fn level_due(&mut self, cx: &Context<'_>, cluster: &Cluster) -> Option<Level> {
