@@ -313,7 +313,7 @@ impl Latches {
     }
 
     pub(super) fn has_renewable(&self) -> bool {
-        self.places.values().any(|place| place.renewable_until.is_some())
+        self.places.values().any(|place| place.renewable_until.is_some() && !place.is_overdue)
     }
 
     /// Notes that the read round of a `Take` has confirmed this leader.
@@ -366,8 +366,22 @@ impl Latches {
 
     fn expire(&mut self, cx: &mut Context<'_>, applied: LogIndex) {
         self.ended.expire(cx.now);
-        let over = self.places.values().filter(|place| place.is_over(cx.now, applied));
-        for (id, state) in over.map(|place| (place.writer.id, place.state)).collect::<Vec<_>>() {
+        for (rank, place) in &mut self.places {
+            if place.become_overdue(cx.now) {
+                self.reservations.remove_added(*rank);
+            }
+        }
+        let is_needed = |rank: Rank| {
+            let mut waiters = self.places.values().filter(|place| place.state == State::Waiting);
+            cx.replica.store().is_none_or(|store| {
+                waiters.any(|waiter| self.reservations.scopes.overlaps(store, &waiter.writer, rank))
+            })
+        };
+        let over = self
+            .places
+            .iter()
+            .filter(|(rank, place)| place.is_over(cx.now, applied) || place.is_overdue && is_needed(**rank));
+        for (id, state) in over.map(|(_, place)| (place.writer.id, place.state)).collect::<Vec<_>>() {
             self.remove(cx, id);
             if let (State::Granted { .. }, Machine::Data(store)) = (state, &mut cx.replica.machine) {
                 store.stats_mut().turns_timed_out += 1;

@@ -99,6 +99,8 @@ pub(super) struct Place {
     pub(super) is_confirmed: bool,
     /// For a granted latch that is renewable, its latest end.
     pub(super) renewable_until: Option<Instant>,
+    /// Whether a latch on scopes has missed its renewal. It then holds no keys, and ends once a request needs its scopes.
+    pub(super) is_overdue: bool,
     /// For a latch that a request for scopes has got, the applied index at its grant.
     pub(super) granted_at: Option<LogIndex>,
     pub(super) scope_wait: ScopeWait,
@@ -126,6 +128,7 @@ impl Place {
             attempt: None,
             is_confirmed: false,
             renewable_until: None,
+            is_overdue: false,
             granted_at: None,
             scope_wait: ScopeWait::default(),
             bytes,
@@ -165,8 +168,23 @@ impl Place {
     pub(super) fn renew(&mut self, now: Instant) -> bool {
         if let Some(end) = self.renewable_until {
             self.state = State::Granted { until: end.min(now + RENEWED_HOLD) };
+            self.is_overdue = false;
         }
         self.renewable_until.is_some()
+    }
+
+    /// Makes a latch on scopes overdue if its renewal is missing, and returns whether it has done so.
+    ///
+    /// Its holder cannot commit without it, so ending it would starve a transaction whose every evaluation is this slow.
+    /// Giving up the keys is safe, since the commit tests those outside the scopes.
+    pub(super) fn become_overdue(&mut self, now: Instant) -> bool {
+        let has_lapsed = matches!(self.state, State::Granted { until } if until <= now);
+        let Some(end) = self.renewable_until.filter(|_| has_lapsed && !self.writer.scopes.is_empty()) else {
+            return false;
+        };
+        self.state = State::Granted { until: end };
+        self.is_overdue = true;
+        true
     }
 
     /// Takes the attempt, and keeps the place for the next one.
@@ -180,6 +198,7 @@ impl Place {
         let all = 0..self.writer.keys.len();
         let reservation = match self.state {
             State::Absent { since } if since + self.grace <= now => None,
+            State::Granted { .. } if self.is_overdue => None,
             State::Waiting | State::Absent { .. } => {
                 Some((Reservation::Waits(self.rank), self.stuck_at.map_or(all, |at| at..at + 1)))
             }

@@ -98,6 +98,11 @@ impl ScopeReservations {
         self.by_rank.values().any(|it| it.priority == Priority::Holds && covers(&it.scopes, key))
     }
 
+    /// Whether `writer` needs a scope of the place at `rank`.
+    pub(super) fn overlaps(&self, store: &Store, writer: &Writer, rank: Rank) -> bool {
+        self.by_rank.get(&rank).is_some_and(|it| it.overlaps(store, writer))
+    }
+
     /// Whether the request at `rank` must wait for a holder or an earlier waiter. With `has_latch`, it is the commit of a
     /// latch.
     #[inline]

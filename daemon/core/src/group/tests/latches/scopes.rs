@@ -86,10 +86,32 @@ fn a_latch_that_a_delayed_request_has_got_again_fails_its_check() {
     let mut leader = Leader::new();
     let take = leader.take_scope(1, "a");
     let since = leader.position(take).unwrap();
-    leader.pass(20_000);
+    leader.pass(5000);
     assert!(leader.serves(&leader.put(1, "a")));
+    leader.pass(15_000);
     let copy = leader.take_scope(1, "a");
     assert!(leader.position(copy).is_some() && !leader.has_lasted(1, since));
+}
+
+#[test]
+fn a_latch_without_renewals_keeps_only_its_scopes_and_only_until_they_are_needed() {
+    let mut leader = Leader::new();
+    let mut scope = Scope::of(Database::default());
+    scope.prefix = "a".into();
+    let take = leader.send_step(1, Step::Take { scopes: vec![scope], keys: vec!["b".into()] });
+    let since = leader.position(take).unwrap();
+    leader.pass(4999);
+    let put = leader.send(&leader.put(1, "b"));
+    assert!(leader.waits(put));
+    leader.pass(1);
+    assert!(leader.is_served(put));
+    leader.pass(60_000);
+    assert!(leader.has_lasted(1, since));
+    assert!(leader.serves(&leader.put(2, "a")) && !leader.has_lasted(1, since));
+
+    let take = leader.take_scope(2, "a");
+    leader.pass(120_000);
+    assert!(!leader.has_lasted(2, leader.position(take).unwrap()), "a latch that nobody needs still ends");
 }
 
 #[test]

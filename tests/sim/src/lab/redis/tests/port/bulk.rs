@@ -62,28 +62,22 @@ fn a_long_step_of_the_bulk_lane_fails_none_of_its_requests() {
     }
 }
 
-/// A transaction that loses its latch starts again, so one whose every evaluation takes this long never ends.
+/// A transaction that loses its latch starts again, so one whose every evaluation takes this long would never end.
 #[test]
 #[ignore = "tests/run long"]
-#[should_panic(expected = "known fault: a long step has cost a transaction its latch")]
 fn a_long_step_of_the_bulk_lane_costs_no_latch_that_nobody_contends() {
     let store = Settings::single(1).start();
     let redis = &mut store.raw(0);
-    let mut latches_with_step = |delay: u64, step: u64| {
-        let work = store.work(|| {
-            send(redis, "MULTI; DBSIZE; INCR count; EXEC");
-            store.pass(delay);
-            store.with_gateway(0, |driver| driver.threads.prolong_step(step));
-            let replies = [(); 4].map(|()| redis.next().unwrap().line);
-            assert_eq!(replies[3], "*2");
-            store.pass(step + SECONDS);
-        });
-        work.latches
-    };
-    let usual = latches_with_step(0, 0);
+    // The step falls before the latch, into the evaluation, and into the commit.
     for delay in (0..40).map(|count| count * MILLIS / 10) {
-        let latches = latches_with_step(delay, 6 * SECONDS);
-        assert_eq!(latches, usual, "known fault: a long step has cost a transaction its latch");
+        send(redis, "MULTI; DBSIZE; INCR count; EXEC");
+        store.pass(delay);
+        store.with_gateway(0, |driver| driver.threads.prolong_step(6 * SECONDS));
+        let replies = [(); 4].map(|()| redis.next().unwrap().line);
+        assert_eq!(replies[3], "*2");
+        store.pass(7 * SECONDS);
+        let lost: u64 = store.inspect(|world| world.stores().map(|it| it.stats().turns_timed_out).sum());
+        assert_eq!(lost, 0, "with a long step after {delay} ns");
     }
 }
 
