@@ -103,11 +103,9 @@ fn script_flush_and_notification_settings_reach_all_daemons_before_their_reply()
 #[ignore = "tests/run redis"]
 fn top_and_status_name_the_prefix_of_transactions_across_partitions() {
     let address = reserve_address();
-    let cluster = Cluster::bootstrap_keyed(
-        binary("haystackd"),
-        1,
-        &["--partitions", "4", "--resp", &address.to_string()],
-    );
+    // The warning needs ten transactions per second, which one client does not reach on a disk with slow syncs.
+    let flags = ["--partitions", "4", "--durable=false", "--resp", &address.to_string()];
+    let cluster = Cluster::bootstrap_keyed(binary("haystackd"), 1, &flags);
     let mut worker = raw::open(address);
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, cluster.client_key(Rights { read: false, ..Rights::ALL })).unwrap();
