@@ -1,10 +1,10 @@
 //! Messages between daemons and clients. Links carry one message per MSG frame, or a [batch](crate::batch).
 //!
-//! Together with docs/reference/protocol.md, which describes datagrams and frames, this module and its submodules specify
-//! the protocol. The roles of a link's two ends determine the type of a message: `PeerMessage`, `ClientMessage` or
-//! `ServerMessage`. A receiver drops and counts a malformed message. It refuses a request above the cluster's feature level
-//! as `Malformed`. A message's *class* is the flow-control class of its MSG frames, and a *fair-loss* message travels in one
-//! DGRAM frame.
+//! docs/reference/protocol.md#messages specifies the messages for the map, sessions and single keys, and this module and its
+//! submodules specify the others. The roles of a link's two ends determine the type of a message: `PeerMessage`,
+//! `ClientMessage` or `ServerMessage`. A receiver drops and counts a malformed message. It refuses a request above the
+//! cluster's feature level as `Malformed`. A message's *class* is the flow-control class of its MSG frames, and a *fair-loss*
+//! message travels in one DGRAM frame.
 //!
 //! # Reading a layout
 //!
@@ -17,7 +17,7 @@
 //! | `tagged!` | The variant's tag as one byte, then its fields |
 //! | `extensible!` | For each field that differs from its default: a tag byte, a varint length and the value. Then a zero byte. Readers skip the fields that they do not know |
 //!
-//! Each field names its format. Fixed-width integers are big-endian, and varints are those of RFC 9000, section 16.
+//! Each field names its format. `flag`, `bytes`, `T?`, `[T]` and `Address` are the notation of docs/reference/protocol.md.
 //!
 //! | Format | Bytes |
 //! |---|---|
@@ -26,13 +26,13 @@
 //! | `Mark` | A varint that the receiver only echoes |
 //! | `Amount` | A varint that fits the field's type |
 //! | `Fixed` | An integer in the full width of its type, in two's complement if signed |
-//! | `Flag` | One byte, 0 or 1 |
-//! | `Blob(max)`, `Shared(max)`, `Text(max)` | A varint length, then that many bytes. Text is UTF-8 |
-//! | `Maybe(F)` | A flag, then the value if the flag is 1 |
-//! | `Many::of(max, _, F)`, `Many::cut(max, _, F)` | A varint count, then that many values. With `cut`, the sender truncates a longer list |
+//! | `Flag` | `flag` |
+//! | `Blob(max)`, `Shared(max)`, `Text(max)` | `bytes`. Text is UTF-8 |
+//! | `Maybe(F)` | `F?` |
+//! | `Many::of(max, _, F)`, `Many::cut(max, _, F)` | `[F]`. With `cut`, the sender truncates a longer list |
 //! | `Pair(F, G)` | Both values |
 //! | `ByNode` | A varint count, then that many node IDs, each followed by its value |
-//! | `Addr` | The byte 4 or 6, an IP address of 4 or 16 bytes, and a port of 2 bytes |
+//! | `Addr` | `Address` |
 //!
 //! | Identifier | Bytes |
 //! |---|---|
@@ -43,25 +43,9 @@
 //! | `Ballot` | Its number as a `Counter`, its priority as an `Amount`, and its node |
 //! | `SessionId`, `Version` | A group, then a log index |
 //!
-//! These are a request, its reply, and the bytes of a command:
-//!
-//! ```text
-//! 01 404d 05 00 02 03 6b6579 01        Request: id 77, group 5, history 0, Get "key", stale
-//! 01 404d 01 02 05 01 bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb 08 01
-//!                                      Reply: id 77, hint (epoch 2, group 5, leader bb..), Refused: NotLeader
-//! 02 05 40c8 4046 06 01 03 6b6579 01 76
-//!                                      Command: Write, session 5.200, seq 70, ack_below 6, Put "key" = "v"
-//! ```
-//!
 //! # Batches
 //!
-//! A batch has up to 16 KiB, and consists of a zero byte followed by one or more messages. A client may batch only requests.
-//! Peers may batch messages of class 1, and do so for `Accept` and `Accepted` messages below 1 KiB. This batch reads the
-//! keys `a` and `b`:
-//!
-//! ```text
-//! 00  01 05 01 00 02 01 61 00  01 06 01 00 02 01 62 00
-//! ```
+//! Besides clients, peers may batch messages of class 1, and do so for `Accept` and `Accepted` messages below 1 KiB.
 //!
 //! - A batch is one message for the link's sequencing and credit, but it is not atomic. The receiver handles its messages
 //!   independently, up to the first malformed one.

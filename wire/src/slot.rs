@@ -1,10 +1,7 @@
 //! Maps keys to hash slots, and slots to the initial partitions.
 //!
 //! The mapping is the same as Redis Cluster's, including hash tags, so keys that share a slot in Redis also share one
-//! here.
-//!
-//! A key's slot is its CRC-16/XMODEM modulo 16,384. If the text between the first `{` and the next `}` is not empty, only
-//! that text is hashed.
+//! here. docs/reference/protocol.md#the-map specifies it.
 
 use crate::ids::Slot;
 

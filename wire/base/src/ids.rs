@@ -56,7 +56,8 @@ id16! {
     NodeId
 }
 id16! {
-    /// A cluster's ID, generated at bootstrap.
+    /// A cluster's ID, generated at bootstrap: 6 random bytes, the time in milliseconds since 1970 (6 bytes), and a suffix
+    /// of 4 bytes (docs/internals/membership.md#fencing). A stored ID without such a suffix is entirely random.
     ClusterId
 }
 id16! {

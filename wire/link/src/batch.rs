@@ -1,8 +1,8 @@
 //! Batches: several requests, replies or replication messages in one message of a link.
 //!
 //! Sequencing, framing and acknowledging a message costs as much as a small operation, so
-//! [`Endpoint::send_batched`](crate::Endpoint::send_batched) combines the messages of one loop iteration. A batch
-//! is a zero byte, which is not a valid tag, followed by the messages. Each is processed independently.
+//! [`Endpoint::send_batched`](crate::Endpoint::send_batched) combines the messages of one loop iteration. Their
+//! format is in docs/reference/protocol.md#messages.
 
 use bytes::Bytes;
 use haystack_base::codec::{Decode, DecodeError, Encode, Reader};

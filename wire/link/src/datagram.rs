@@ -1,72 +1,15 @@
-//! Datagram headers and trailers. All numbers are big-endian, and one UDP port carries all traffic.
+//! Datagram headers and trailers. docs/reference/protocol.md#datagrams specifies their bytes.
 //!
-//! # Version-independent format
+//! A process must be able to report a version mismatch or an unknown connection to any other version. VERNEG, RESET and each
+//! header up to its connection IDs therefore never change, and a HELLO of any version has kind 1 and at least
+//! [`HELLO_MIN_BYTES`].
 //!
-//! A process must be able to report a version mismatch or an unknown connection to any other version, so the following
-//! never changes:
+//! VERNEG is unauthenticated, since two versions need not share an authentication scheme. It cannot force a downgrade: the
+//! authenticated HELLO and WELCOME carry both version ranges, and only the highest common version is accepted
+//! ([`Versions::agree`]).
 //!
-//! - Byte 0: bit `80` set on long datagrams, clear on short ones; bit `40` always set. Byte 1: the version.
-//! - Short: bytes 2-9 are the destination connection id, chosen by the receiver.
-//! - Long: bytes 2-5 are [`MAGIC`], byte 6 is the kind, bytes 7-14 the destination connection id, 15-22 the source
-//!   connection id. A HELLO of any version has kind 1 and at least [`HELLO_MIN_BYTES`].
-//! - VERNEG (kind 6) and RESET (kind 5) have version 0. This table gives their entire layout:
-//!
-//! | VERNEG | | RESET | |
-//! |---|---|---|---|
-//! | 0-6 | `c0`, 0, magic, 6 | 0-6 | `c0` or `e0`, 0, magic, 5 |
-//! | 7-14 | the HELLO's source id | 7-14 | the id that is not known here, as the trigger's destination |
-//! | 15-22 | the HELLO's destination id | 15-18 | `c0`: CRC-32 over the network id and bytes 0-14 |
-//! | 23, 24 | lowest, highest version | 15-30 | `e0`: the reset token told in the handshake |
-//! | 25-28 | CRC-32 over bytes 0-24 | | |
-//!
-//! Both are hints that only trigger a HELLO. VERNEG is unauthenticated, since two versions need not share an
-//! authentication scheme. It cannot force a downgrade: the authenticated HELLO and WELCOME carry both version ranges,
-//! and only the highest common version is accepted ([`Versions::agree`]).
-//!
-//! # Identifiers
-//!
-//! | Identifier | Definition | Bytes |
-//! |---|---|---|
-//! | node id | Random. A client, or a daemon in memory mode, gets a new id at each start. A durable daemon keeps its id, which ends with the text "disk" | 16 |
-//! | link end | A node id and a *boot* number (u64). A durable daemon increases its boot number at each start. Other processes use 0 | 24 |
-//! | network id | The first half of the SHA-256 of the cluster name | 16 |
-//! | connection id | Random, with the lowest bit 0. Each end chooses one in the handshake, and its peer addresses datagrams to that id | 8 |
-//!
-//! # Version 1
-//!
-//! | short | | long | |
-//! |---|---|---|---|
-//! | 0 | flags | 0 | flags |
-//! | 1 | version | 1 | version |
-//! | 2-9 | destination connection id | 2-5, 6 | magic, kind |
-//! | 10-17 | packet number | 7-14, 15-22 | destination, source connection id |
-//! | 18- | frames | 23-38 | network id |
-//! | end | CRC-32 or tag | 39-54, 55-62 | the sender's node id and boot |
-//! | | | 63 | the sender's role: 0 peer, `80` + rights client |
-//! | | | 64-79, 80-87 | the sender's process random and its counter |
-//! | | | 88-91 | key id, 0 unsealed |
-//! | | | 92- | parameters |
-//! | | | end | CRC-32 or tag |
-//!
-//! | Kind of long datagram | Name | Required parameters |
-//! |---|---|---|
-//! | 1 | HELLO | versions, random |
-//! | 2 | RETRY | cookie |
-//! | 3 | WELCOME | versions, random |
-//! | 4 | CONFIRM, which is never sent, and dropped on receipt | |
-//! | 5, 6 | RESET, VERNEG | |
-//! | 7 | GOSSIP | message |
-//!
-//! Flags: `80` long, `40` fixed, `20` sealed, `10` key phase, `08` immediate-ack (short only). The other bits are sent
-//! as 0 and ignored on receipt, but the CRC or tag covers them too.
-//!
-//! The CRC and tag also cover data that is not transmitted: see [`crate::seal`]. A parameter is a u16 type, a u16
-//! length and a value. Types with bit `8000` are critical: a receiver that does not know one drops the datagram. Types
-//! `2a00`-`2aff` are reserved as GREASE. HELLO is padded with one, so every handshake exercises skipping unknown types.
-//! A parameter occurs at most once, and `datagram/parameters.rs` lists the types.
-//!
-//! Packet numbers stay below 2^62. The flag for the key phase is reserved, and a datagram that sets it is dropped. The
-//! rights bits of a role are 1 for read, 2 for write and 4 for administer.
+//! A client, or a daemon in memory mode, gets a new node ID at each start, and has boot number 0. A durable daemon keeps its
+//! ID, which ends with the text "disk", and increases its boot number instead.
 
 mod hint;
 mod parameters;

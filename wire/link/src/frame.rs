@@ -1,47 +1,7 @@
-//! The frames inside a short datagram, decoded without copying.
-//!
-//! | kind | frame | bytes after the kind |
-//! |---|---|---|
-//! | `00` | PAD | none; a run of them is yielded once |
-//! | `01` | PING | none |
-//! | `02` | ACK | largest v, delay in us v, ranges u8 (1-32), length v, then (gap v, length v) per further range |
-//! | `04` | CLOSE | code u8 |
-//! | `08`-`0b` | CREDIT of class 0-3 | bytes v, messages v: absolute, since the session began |
-//! | `0c`-`0f` | BLOCKED of class 0-3 | none |
-//! | `10` | PATH_CHALLENGE | 8 bytes |
-//! | `11` | PATH_RESPONSE | 8 bytes |
-//! | `12` | DGRAM up to the datagram's end | payload |
-//! | `13` | DGRAM | length v, payload |
-//! | `20`-`3f` | MSG: `001c cppd` | sequence u32, part, length v if `d`, payload |
-//! | `40`-`ff` | later frames | length v, body: even kinds are skipped, odd ones close the session |
-//!
-//! `v` is a varint of RFC 9000, section 16. In a MSG kind `cc` is the class, `d` says that a length stands before
-//! the payload (else it ends with the datagram), and `pp` is the [`Part`]: 0 whole, 1 piece (offset v), 2 last piece
-//! (offset v, CRC-32 of the whole message u32). ACK ranges are coded as in RFC 9000, section 19.3.1.
+//! The frames inside a short datagram, decoded without copying. docs/reference/protocol.md#frames specifies their bytes, and
+//! the violations that end a session.
 //!
 //! Datagrams are authenticated first, so a malformed frame or an unlisted kind below `40` is a bug in the sender.
-//!
-//! Messages are numbered within each class and session, and the sequence field holds the low 32 bits of that number. The
-//! receiver chooses the high bits that put the number closest to the one it expects next.
-//!
-//! On an encrypted link with feature `40`, the message's CRC is sent as 0. The receiver therefore ignores the CRC if this
-//! feature was active when any of the message's fragments arrived. The code of CLOSE is 0 for a normal end, and 1 for a
-//! protocol violation.
-//!
-//! ```text
-//! 29 01020304 03 686179                    class 1, message ..01020304, whole, 3 bytes "hay"
-//! 3d 01020304 80004000 ecbad0f4 03 686179  class 3, last fragment at offset 16384, CRC-32 of the whole
-//! 02 4064 80004000 03 0a 08 0a 4044 00     ACK 90-100, 70-80 and 0, delayed by 16384 us
-//! ```
-//!
-//! On any of these violations, the receiver sends CLOSE 1 once and ends the session:
-//!
-//! - a malformed frame, or an unknown kind below `40`;
-//! - an ACK of an unsent packet;
-//! - a message that exceeds its credit or its class's size limit;
-//! - a client message outside class 2;
-//! - fragments that contradict each other or their CRC;
-//! - too many out-of-order fragments: the limit is the receive window's size in bytes, divided by 128.
 
 mod ack;
 

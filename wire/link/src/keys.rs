@@ -1,41 +1,22 @@
-//! Key files, the key ring, roles and key derivation.
-//!
-//! A key file holds one line, besides comment lines that start with `#`:
-//!
-//! ```text
-//! haystack-cluster-key-1 <64 hexadecimal digits>
-//! haystack-client-key-1 <rights: some of r, w, a in this order> <64 hexadecimal digits>
-//! ```
-//!
-//! During key rotation, a second line holds the other cluster key. The first is primary, and both are accepted.
+//! Key files, the key ring, roles and key derivation. docs/reference/protocol.md#keys specifies the files, and the
+//! derivations that a client needs.
 //!
 //! The cluster key is 32 random bytes. The seven client keys, one per set of rights, are derived from it, so every
-//! daemon knows them, but a client cannot derive a key with other rights. Every derivation is HKDF-Expand (RFC 5869)
-//! with SHA-256 and a distinct label. HKDF-Extract is skipped because the key is already uniformly random.
+//! daemon knows them, but a client cannot derive a key with other rights. Every derivation has a distinct label.
+//! HKDF-Extract is skipped because the key is already uniformly random.
 //!
 //! A user's key is derived from the cluster key and a [`UserKey`]. Its file and its handshake look like those of a client
 //! key with the rights `rw`. A daemon recognizes it by its ID, and applies the user's grant instead.
 //!
-//! A daemon authenticates peers with the cluster key. A client seals its HELLO with the client key for the rights that it
-//! claims, and the daemon replies under that key. A client that has the cluster key uses the derived `rwa` key. Daemons
-//! drop any RETRY, WELCOME or GOSSIP from clients.
+//! Daemons drop any RETRY, WELCOME or GOSSIP from clients.
 //!
-//! # Derivations
-//!
-//! The pseudorandom key is the cluster key or a client key.
+//! These derivations from the cluster key are not needed to speak the protocol:
 //!
 //! | Derived | Info | Bytes |
 //! |---|---|---|
-//! | client key | `"haystack 1 client\0"`, rights u8 | 32 |
 //! | user's key | `"haystack 1 user\0"`, 8 random bytes of the user's record | 32 |
 //! | next cluster key of a rotation | `"haystack 1 next key\0"`, 32 random bytes | 32 |
-//! | key id | `"haystack 1 key id\0"`. A result of 0 is replaced by 1 | 4 |
 //! | reset token of a connection id | `"haystack 1 reset\0"`, network id, connection id | 16 |
-//! | key of short datagrams, per direction | `"haystack 1 association\0"`, context | 32 |
-//! | key of long datagrams, per process | `"haystack 1 long\0"`, process random | 32 |
-//!
-//! The *context* is a 98-byte pseudo-header that is never sent: version u8, direction u8 (1 from the initiator, 0 from the
-//! responder), network id, sender's link end, receiver's link end, random a, random b.
 
 use core::fmt;
 use std::sync::Arc;

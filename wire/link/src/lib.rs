@@ -27,18 +27,13 @@
 //! # Where to start
 //!
 //! `endpoint.rs` has the driver's loop. Then follow a message through `send.rs`, `transmit.rs`, `session.rs` and
-//! `inbox.rs`. docs/internals/links.md explains the design, and docs/reference/protocol.md outlines the formats.
+//! `inbox.rs`. docs/internals/links.md explains the design, and docs/reference/protocol.md specifies the formats.
 //!
 //! # Handshake
 //!
-//! ```text
-//! initiator                                   responder
-//!   | HELLO(random a)                    ---->  |  padded to 1200 bytes; nothing is remembered
-//!   |  <----                     RETRY(cookie)  |  a MAC over the source address and the time
-//!   | HELLO(random a, cookie)            ---->  |  one of at most 4096 half-open handshakes
-//!   |  <----   WELCOME(random b, held session)  |  the initiator's side is up
-//!   | any short datagram                 ---->  |  third leg: only now an older association is replaced
-//! ```
+//! docs/reference/protocol.md#handshake draws the exchange. The responder remembers nothing until a HELLO has its cookie, a
+//! MAC over the source address and the time. The initiator's side is up with the WELCOME. The responder replaces an older
+//! association only at the *third leg*, the initiator's first short datagram.
 //!
 //! A *session* between two processes holds the message sequences. An *association* results from one handshake and holds
 //! keys, connection IDs, packet numbers and path state. The WELCOME names the responder's current session with the
@@ -50,11 +45,9 @@
 //! - Otherwise one end has closed the session. Both start a new one, and report [`LinkEvent::Down`] and
 //!   [`LinkEvent::Up`].
 //!
-//! The initiator signals a new session by setting the lowest bit of the responder's connection ID. Any short datagram
-//! can therefore serve as the third leg, and CONFIRM is never sent.
-//!
-//! The session's number is part of the responder's random, so both ends know it without another message. It is the first
-//! 8 bytes of random b, or 1 if they are all zero.
+//! The initiator signals a new session in the connection ID of every short datagram. Any of them can therefore serve as the
+//! third leg, and CONFIRM is never sent. The session's number is part of the responder's random, so both ends know it
+//! without another message.
 //!
 //! In a simultaneous open, the HELLO from the lower node ID wins. The responder drops a third leg if its session has
 //! changed since it sent the WELCOME, so concurrent handshakes in opposite directions never mix two sessions.

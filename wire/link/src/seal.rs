@@ -1,26 +1,12 @@
-//! Encryption and authentication. Nothing beyond a datagram's fixed header is parsed before it is authenticated.
-//!
-//! | | short datagram | long datagram |
-//! |---|---|---|
-//! | sealed by | AES-256-GCM | AES-256-GCM |
-//! | key | one per association and direction, from the key, both link ends, both randoms, network, version | one per process and [`PACKETS_PER_KEY_MAX`] datagrams, from the key and its process random |
-//! | nonce | packet number | the process's counter |
-//! | associated data | the header | the header, and the receiver's link end where the kind binds it |
-//! | unsealed: CRC-32 over | the key derivation context, then header and frames | the receiver's link end where the kind binds it, then header and body |
+//! Encryption and authentication (docs/reference/protocol.md#encryption-and-integrity). Nothing beyond a datagram's fixed
+//! header is parsed before it is authenticated.
 //!
 //! No nonce is reused: each [`Sealer`] has its own key and ascending packet numbers, and each [`LongSealer`] has a
 //! per-process key and a counter. A datagram opens only for the key, direction, association and two processes that it
 //! was sealed for. The CRC separates unsealed traffic in the same way, but does not protect against attackers.
 //!
-//! A nonce is a zero u32, followed by the packet number or counter as a u64. The associated data of a long datagram always
-//! ends with 24 bytes for the receiver's link end, which are zeros unless the kind binds it. The frames or parameters are
-//! encrypted, and the header is not.
-//!
 //! RETRY, WELCOME and CONFIRM *bind* the receiver's link end, so no other process accepts them. HELLO binds nothing,
 //! because its sender may not know the receiver.
-//!
-//! A process chooses its *process random* at startup. Whenever its counter reaches a multiple of
-//! [`PACKETS_PER_KEY_MAX`], it adds 1 to that random, as a wrapping u128, and derives its key again.
 
 mod cookie;
 mod long;

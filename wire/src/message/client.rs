@@ -1,4 +1,5 @@
-//! Client requests and replies, and the log commands for their writes.
+//! Client requests and replies, and the log commands for their writes. docs/reference/protocol.md#requests specifies those
+//! for a single key.
 //!
 //! A write is sent as an encoded [`Command`], which the leader appends without re-encoding.
 //!

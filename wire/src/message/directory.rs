@@ -5,7 +5,7 @@
 //! - A `ListId` is the XXH3-64 of the proposer's ID, the cluster ID and the initial members' node IDs.
 //! - `founders_hash` is the XXH3-64 of the configured addresses, sorted as text, each followed by a line feed.
 //!
-//! A `PartitionMap` is encoded as its fields in order, with the degree as one byte. A receiver rejects a map that fails
+//! docs/reference/protocol.md#the-map specifies the bytes of a `PartitionMap`. A receiver rejects a map that fails
 //! `PartitionMap::validate`.
 //!
 //! The entries of the directory's log are `DirectoryCommand`s, whose tags and fields are in

@@ -1,16 +1,6 @@
-//! The type-length-value parameters of long datagrams.
+//! The type-length-value parameters of long datagrams (docs/reference/protocol.md#handshake).
 //!
-//! | Type | Parameter | Value |
-//! |---|---|---|
-//! | `8001` | versions | lowest u8, highest u8 |
-//! | `0002` | features | u64: bits, of which the lowest eleven must be set |
-//! | `8003` | random | 16 bytes: random a in a HELLO, random b in a WELCOME |
-//! | `0004` | cookie | up to 64 bytes |
-//! | `0005` | reset token | 16 bytes; absent if the link is unencrypted |
-//! | `8006` | session | u64, in a WELCOME: the responder's current session with the initiator, or 0 for none |
-//! | `8007` | message | bytes |
-//! | `0008` | levels | lowest u32, highest u32: the feature levels that the sender works with |
-//! | `2a00`-`2aff` | grease | reserved; used to pad a HELLO |
+//! A HELLO is padded with a reserved type (GREASE), so every handshake exercises the skipping of unknown types.
 
 use bytes::BufMut;
 use haystack_base::codec::{DecodeError, Reader};

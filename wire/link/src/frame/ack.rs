@@ -9,7 +9,7 @@ use super::ACK;
 use haystack_base::codec::VARINT_MAX;
 use haystack_base::codec::{DecodeError, Reader, put_varint, varint_len};
 
-/// Maximum ranges in one ACK, as `frame.rs` specifies.
+/// Maximum ranges in one ACK (docs/reference/protocol.md#frames).
 pub const ACK_RANGES_MAX: usize = 32;
 
 /// Appends an ACK of as many of `ranges` as fit into `room` bytes, at most [`ACK_RANGES_MAX`], and returns how many.
