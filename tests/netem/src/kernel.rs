@@ -4,7 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use haystack_launcher::{prebuilt, root};
+use haystack_launcher::{prebuilt, root, text};
 
 /// Set inside the guest, to prevent it from starting a nested guest.
 const IN_GUEST: &str = "HAYSTACK_GUEST";
@@ -26,15 +26,23 @@ pub(crate) fn namespaces() -> Command {
     command
 }
 
+/// Applies a netem expression to the loopback interface of a new namespace, which ends at once.
+///
+/// # Errors
+/// The message of `tc`, or of the program that could not start it.
+pub(crate) fn try_netem(expression: &str) -> Result<(), String> {
+    let mut command = namespaces();
+    command.args("tc qdisc add dev lo root netem".split(' ')).args(expression.split_whitespace());
+    let output = command.stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
+    if output.status.success() { Ok(()) } else { Err(text(&output.stderr)) }
+}
+
 /// Looks for a kernel that can shape a network.
 ///
 /// # Errors
 /// If no kernel has netem. The message includes the remedy.
 pub(crate) fn find() -> Result<Kernel, String> {
-    let mut probe = namespaces();
-    let probe = probe.args("tc qdisc add dev lo root netem delay 1ms".split(' '));
-    let probed = probe.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
-    if probed.is_ok_and(|status| status.success()) {
+    if try_netem("delay 1ms").is_ok() {
         let whose = if std::env::var_os(IN_GUEST).is_some() { "the guest's" } else { "this host's" };
         println!("running natively: {whose} kernel has netem");
         return Ok(Kernel::Native);

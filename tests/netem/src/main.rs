@@ -24,10 +24,14 @@
 //! clients must have 0.8 of their former rate. Each takes half a minute, so all but `sick-loss` run only by name or with
 //! `--all`.
 //!
-//! `cargo test --workspace --bin haystack-netem -- --ignored` uses the same hosts without netem, to test dead neighbors,
-//! firewalls, several addresses and a kernel without IPv6. It needs user and network namespaces.
+//! In place of scenarios, the command line may hold any netem expression: see `expression.rs`.
+//!
+//! `cargo test --workspace --bin haystack-netem -- --ignored` tests such command lines. It also uses the same hosts
+//! without netem, to test dead neighbors, firewalls, several addresses and a kernel without IPv6. It needs user and
+//! network namespaces.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod expression;
 mod kernel;
 mod network;
 mod report;
@@ -41,13 +45,16 @@ mod tests;
 use std::process::ExitCode;
 
 use structopt::StructOpt;
+use structopt::clap::AppSettings;
 
 /// Inject network faults between real daemons, and check the clients' histories
 #[derive(Debug, StructOpt)]
-#[structopt(name = "tests/netem/run")]
+#[structopt(name = "tests/netem/run", setting = AppSettings::AllowNegativeNumbers)]
 struct Cli {
-    /// Scenarios to run [default: all, but of `sick-*` only the first]
-    scenarios: Vec<String>,
+    /// Scenarios to run, or a netem expression for every host's outgoing packets, such as `delay 20ms 5ms loss 10%`
+    /// [default: all scenarios, but of `sick-*` only the first]
+    #[structopt(name = "SCENARIO | EXPRESSION")]
+    words: Vec<String>,
     /// List the scenarios and exit
     #[structopt(long)]
     list: bool,
@@ -72,17 +79,20 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if cli.here {
-        cli.scenarios.iter().for_each(|what| suite::run_here(what, cli.seed));
+        cli.words.iter().for_each(|what| suite::run_here(what, cli.seed));
         return ExitCode::SUCCESS;
     }
-    let chosen = match scenarios::choose(&cli.scenarios, cli.all) {
-        Ok(chosen) => chosen,
-        Err(why) => return fail(&why),
-    };
     let draws = if cli.all { 10 } else { 1 };
     let seeds: Vec<u64> = (cli.seed..).take(draws).collect();
     match kernel::find() {
-        Ok(kernel::Kernel::Native) => suite::run(&chosen, &seeds),
+        // `loss` and `delay` are both scenarios and words of netem, but no expression consists of scenarios alone.
+        Ok(kernel::Kernel::Native) => match scenarios::choose(&cli.words, cli.all) {
+            Some(chosen) => suite::run(&chosen, &seeds),
+            None => match expression::parse(&cli.words) {
+                Ok(expression) => suite::run_expression(&expression),
+                Err(why) => fail(&why),
+            },
+        },
         Ok(kernel::Kernel::Guest) => fail(&kernel::run_in_guest()),
         Err(why) if cli.allow_missing => {
             println!("skipped: {why}");

@@ -102,6 +102,14 @@ impl Network {
         self.apply();
     }
 
+    /// Shapes the outgoing traffic of every host, the clients' too, so that each packet passes netem once.
+    pub(crate) fn shape_all_sent(&mut self, netem: &str) {
+        for host in self.hosts.clone() {
+            self.shape(&host, "eth0", netem);
+        }
+        self.apply();
+    }
+
     /// Shapes both directions of every host, the clients' too.
     pub(crate) fn shape_all(&mut self, netem: &str) {
         for host in self.hosts.clone() {

@@ -5,6 +5,15 @@ use std::time::Duration;
 use comfy_table::{CellAlignment, Table, presets};
 use serde::{Deserialize, Serialize};
 
+/// The result of checking the clients' histories, from best to worst.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum History {
+    Linearizable,
+    /// The check was skipped for some key, and found no violation in the others.
+    Unchecked,
+    Violated,
+}
+
 /// The result of one fault. Times are in seconds.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Row {
@@ -20,6 +29,10 @@ pub(crate) struct Row {
     pub(crate) p99: f64,
     /// Operations that were answered.
     pub(crate) operations: usize,
+    /// Whether no key's pause exceeded the expected one, and no operation of the whole scenario failed.
+    pub(crate) is_served: bool,
+    /// The result for the whole scenario.
+    pub(crate) history: History,
     /// The violated requirements. Empty if the test passed.
     pub(crate) problems: Vec<String>,
 }
@@ -27,9 +40,22 @@ pub(crate) struct Row {
 impl Row {
     /// The result of a scenario that crashed or timed out.
     pub(crate) fn broken(scenario: &str, problem: String) -> Self {
-        let fault = scenario.to_owned();
-        let expected = "runs to completion".to_owned();
-        Self { fault, expected, seconds: 0.0, silence: 0.0, p99: 0.0, operations: 0, problems: vec![problem] }
+        Self {
+            fault: scenario.to_owned(),
+            expected: "runs to completion".to_owned(),
+            seconds: 0.0,
+            silence: 0.0,
+            p99: 0.0,
+            operations: 0,
+            is_served: false,
+            history: History::Unchecked,
+            problems: vec![problem],
+        }
+    }
+
+    /// The answered operations per second.
+    pub(crate) fn rate(&self) -> f64 {
+        self.operations as f64 / self.seconds.max(1e-9)
     }
 }
 
@@ -63,7 +89,7 @@ pub(crate) fn table(rows: &[Row]) -> Table {
             format!("{:.0} ms", row.silence * 1e3),
             format!("{:.0} ms", row.p99 * 1e3),
             row.operations.to_string(),
-            format!("{:.0}", row.operations as f64 / row.seconds.max(1e-9)),
+            format!("{:.0}", row.rate()),
             verdict.to_owned(),
         ]);
     }

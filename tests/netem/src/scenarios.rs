@@ -69,18 +69,33 @@ pub(crate) const ALL: &[Scenario] = &[
     Scenario { draws: true, ..scenario("drawn", "combinations of faults, drawn from --seed", drawn::drawn) },
 ];
 
-/// Looks up scenarios by name. An empty list selects all, but the long ones only `with_long`.
-///
-/// # Errors
-/// If a name is unknown.
-pub(crate) fn choose(names: &[String], with_long: bool) -> Result<Vec<&'static Scenario>, String> {
-    let of = |name: &String| {
-        let found = ALL.iter().find(|scenario| scenario.name == name);
-        found.ok_or_else(|| format!("there is no scenario `{name}`; --list shows all"))
-    };
+/// Looks up a scenario by name.
+pub(crate) fn named(name: &str) -> Option<&'static Scenario> {
+    ALL.iter().find(|scenario| scenario.name == name)
+}
+
+/// Looks up scenarios, or returns `None` if a name is unknown. An empty list selects all, but the long ones only
+/// `with_long`.
+pub(crate) fn choose(names: &[String], with_long: bool) -> Option<Vec<&'static Scenario>> {
     if names.is_empty() {
-        Ok(ALL.iter().filter(|it| with_long || !it.is_long).collect())
+        Some(ALL.iter().filter(|it| with_long || !it.is_long).collect())
     } else {
-        names.iter().map(of).collect()
+        names.iter().map(|name| named(name)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_select_scenarios_only_if_each_names_one() {
+        let chosen = |line: &str| {
+            let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+            choose(&words, true).map(|chosen| Vec::from_iter(chosen.iter().map(|scenario| scenario.name)))
+        };
+        assert_eq!(chosen("delay loss"), Some(vec!["delay", "loss"]));
+        assert_eq!(chosen("delay 20ms loss 10%"), None);
+        assert_eq!(chosen("").unwrap().len(), ALL.len());
     }
 }

@@ -10,14 +10,14 @@ use std::time::Duration;
 use std::{fmt, fs};
 
 use haystack_client::Connection;
-use haystack_e2e::linear::{self, Operation};
+use haystack_e2e::linear;
 use haystack_e2e::load::{Load, Seen};
 use haystack_launcher::{Cluster, Place, metrics, netns, text};
 use haystack_wire::slot::slot_of;
 use serde_json::Value;
 
 use crate::network::Network;
-use crate::report::{Row, percentile};
+use crate::report::{History, Row, percentile};
 use crate::sentinel;
 
 /// Keeps the disk's delays out of the measured pauses. As a variable, it yields to a scenario's own.
@@ -76,7 +76,7 @@ struct Fault {
 
 impl Fault {
     /// Checks the clients' observations against this fault's requirements.
-    fn row(&self, seen: &Seen) -> Row {
+    fn row(&self, seen: &Seen, history: History) -> Row {
         let answered =
             seen.keys.values().flatten().filter_map(|operation| Some((operation.begun, operation.ended?.0)));
         let meanwhile = answered.filter(|(_, ended)| *ended > self.from && *ended < self.to);
@@ -97,9 +97,28 @@ impl Fault {
             silence: silence.as_secs_f64(),
             operations: latencies.len(),
             p99: percentile(latencies, 0.99).as_secs_f64(),
+            is_served: silence <= longest && seen.failures.is_empty(),
+            history,
             problems,
         }
     }
+}
+
+/// Checks each key's history for linearizability. Returns the worst result, and a description of each violation.
+fn check_histories(seen: &Seen) -> (History, Vec<String>) {
+    let mut worst = History::Linearizable;
+    let mut violations = Vec::new();
+    for (key, history) in &seen.keys {
+        // An operation of unknown outcome may take effect at any later time, so many of them make the check too slow.
+        let unknown = history.iter().filter(|operation| operation.ended.is_none()).count();
+        if unknown > UNKNOWN_OUTCOMES_MAX {
+            worst = worst.max(History::Unchecked);
+        } else if let Err(why) = linear::check(history) {
+            worst = History::Violated;
+            violations.push(format!("{key} is not linearizable: {why}"));
+        }
+    }
+    (worst, violations)
 }
 
 /// The network, cluster and load of one scenario.
@@ -185,6 +204,15 @@ impl Stage {
         Self::found(hosts, KEYS, &[], &|_| Vec::new(), &many)
     }
 
+    /// Like [`Stage::new`], with `clients` clients that each start an operation as soon as their last one has ended.
+    /// Their rate therefore measures the throughput.
+    pub(crate) fn with_closed_loop(hosts: usize, clients: u64) -> Self {
+        let keys = keys();
+        let key = |client: u64| vec![keys[client as usize % keys.len()].clone()];
+        let load = |cluster: &Cluster| Load::with_period(clients, &cluster.client(), Duration::ZERO, key);
+        Self::found(hosts, KEYS, &[], &|_| Vec::new(), &load)
+    }
+
     /// Creates the hosts, bootstraps a cluster on them and starts `load`. `within` returns an additional command prefix
     /// for a host's daemon.
     fn found(
@@ -230,11 +258,23 @@ impl Stage {
 
     /// Injects a fault, heals the network, and waits until the cluster is healthy.
     pub(crate) fn fault(&mut self, name: &str, expected: Expected, inject: impl FnOnce(&mut Self)) {
-        let before = self.dropped(expected);
-        let from = self.load.now();
-        inject(self);
+        self.measure(name, expected, |stage| {
+            inject(stage);
+            stage.recover();
+        });
+    }
+
+    /// Heals the network, and waits until the cluster is healthy.
+    pub(crate) fn recover(&mut self) {
         self.network.heal();
         self.until_healthy();
+    }
+
+    /// Adds a row to the report, for exactly the time that `period` takes.
+    pub(crate) fn measure(&mut self, name: &str, expected: Expected, period: impl FnOnce(&mut Self)) {
+        let before = self.dropped(expected);
+        let from = self.load.now();
+        period(self);
         let to = self.load.now();
         let dropped = self.dropped(expected) - before;
         self.faults.push(Fault { name: name.to_owned(), expected, from, to, dropped });
@@ -337,21 +377,38 @@ impl Stage {
                     .then(|| format!("{second:.0} operations succeed per second, instead of {first:.0}")),
             );
         }
-        let mut rows: Vec<Row> = self.faults.iter().map(|fault| fault.row(&seen)).collect();
-        // Skip histories with many unknown outcomes. Each such operation may take effect at any later time, which makes
-        // the linearizability check too slow.
-        let open =
-            |history: &[Operation]| history.iter().filter(|operation| operation.ended.is_none()).count();
-        let checked = seen.keys.iter().filter(|(_, history)| open(history) <= UNKNOWN_OUTCOMES_MAX);
-        let unordered = checked.filter_map(|(key, history)| Some((key, linear::check(history).err()?)));
-        let failures = seen.failures.iter().cloned();
-        let broken = unordered.map(|(key, why)| format!("{key} is not linearizable: {why}")).chain(failures);
+        let (history, violations) = check_histories(&seen);
+        let mut rows: Vec<Row> = self.faults.iter().map(|fault| fault.row(&seen, history)).collect();
         if let Some(last) = rows.last_mut() {
-            last.problems.extend(broken.chain(problems));
+            last.problems.extend(violations.into_iter().chain(seen.failures).chain(problems));
         }
         if rows.iter().any(|row| !row.problems.is_empty()) {
             self.cluster.keep_logs();
         }
         rows
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_e2e::linear::{Action, Answer, Operation};
+
+    use super::*;
+
+    #[test]
+    fn the_worst_key_decides_the_result_of_the_histories() {
+        let read = |ended| Operation { begun: Duration::ZERO, action: Action::Get, ended };
+        let found = |value| read(Some((Duration::from_secs(1), Answer::Found(value))));
+        let valid = [found(None)];
+        let never_written = [found(Some(1))];
+        let unknown = [read(None); UNKNOWN_OUTCOMES_MAX + 1];
+        let check = |histories: [&[Operation]; 2]| {
+            let keys = ["a", "b"].map(str::to_owned).into_iter().zip(histories.map(<[_]>::to_vec)).collect();
+            let (history, violations) = check_histories(&Seen { keys, failures: Vec::new() });
+            (history, violations.len())
+        };
+        assert_eq!(check([&valid, &valid]), (History::Linearizable, 0));
+        assert_eq!(check([&unknown, &valid]), (History::Unchecked, 0));
+        assert_eq!(check([&never_written, &unknown]), (History::Violated, 1));
     }
 }

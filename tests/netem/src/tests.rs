@@ -1,10 +1,12 @@
 //! Real daemons on hosts with dead neighbors, several addresses, a firewall, small buffers or no IPv6. These need
-//! network namespaces but no netem, so they run natively, under `cargo test -- --ignored`.
+//! network namespaces but no netem, so they run natively, under `cargo test -- --ignored`. Only `expressions` needs
+//! netem, which the program finds as it does for a user.
 
 mod addresses;
 mod advertised;
 mod buffers;
 mod dead_hosts;
+mod expressions;
 
 use std::process::Command;
 
