@@ -23,40 +23,17 @@ SIGNALS:
     verify                    removes its keys, and reports its result
     A second signal skips the cleanup, except in `backup`";
 
-/// The commands that the help lists first, instead of in their groups.
-const EVERYDAY: [&str; 9] = ["status", "get", "put", "delete", "list", "watch", "top", "events", "backup"];
-
 /// Each heading with its commands. A test checks that every command is here once.
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     (
-        "Update, expire and lock keys",
-        &[
-            "get", "put", "delete", "cas", "incr", "ttl", "expire", "persist", "txn", "list", "watch",
-            "lock", "register",
-        ],
+        "Everyday commands",
+        &["status", "get", "put", "cas", "delete", "list", "watch", "top", "events", "backup"],
     ),
-    ("Set up hosts", &["init", "install", "bundle", "certificate", "authority", "completions"]),
     (
-        "Inspect the cluster",
+        "Change membership and partitions",
         &[
-            "status",
-            "top",
             "members",
-            "addresses",
-            "partitions",
-            "coordinator",
-            "where",
-            "events",
-            "wait",
-            "verify",
-            "bug-report",
-        ],
-    ),
-    ("Manage users, keys and settings", &["user", "key", "config", "cache"]),
-    ("Restore and copy data", &["backup", "restore", "dump", "load", "import", "export"]),
-    (
-        "Change nodes and partitions",
-        &[
+            "init",
             "drain",
             "keep",
             "remove",
@@ -69,7 +46,15 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "abort",
         ],
     ),
+    ("Update, expire and lock keys", &["incr", "ttl", "expire", "persist", "txn", "lock", "register"]),
+    (
+        "Inspect the cluster",
+        &["addresses", "partitions", "coordinator", "where", "wait", "verify", "bug-report"],
+    ),
+    ("Manage encryption and settings", &["key", "config", "cache", "completions"]),
+    ("Restore and copy data", &["restore", "dump", "load"]),
     ("Upgrade and recover", &["rolling-check", "upgrade", "recover", "found"]),
+    ("Serve Redis clients", &["install", "bundle", "user", "certificate", "authority", "import", "export"]),
     ("Internal commands, which systemd and the Helm chart run", &["refresh", "kubernetes"]),
 ];
 
@@ -93,12 +78,9 @@ pub(super) fn regroup(help: &str) -> String {
     let entry = |command: &&str| {
         entries.iter().find(|entry| entry.split_whitespace().next() == Some(command)).cloned()
     };
-    let group = |(heading, commands): (&str, Vec<&&str>)| {
-        Some(format!("  {heading}:\n{}\n", commands.into_iter().map(entry).collect::<Option<String>>()?))
+    let group = |(heading, commands): (&str, &[&str])| {
+        Some(format!("  {heading}:\n{}\n", commands.iter().map(entry).collect::<Option<String>>()?))
     };
-    let everyday = [("Everyday commands", EVERYDAY.iter().collect())];
-    let others =
-        GROUPS.map(|(heading, all)| (heading, all.iter().filter(|it| !EVERYDAY.contains(it)).collect()));
-    let groups: Option<String> = everyday.into_iter().chain(others).map(group).collect();
+    let groups: Option<String> = GROUPS.into_iter().map(group).collect();
     groups.map_or_else(|| help.to_owned(), |groups| format!("{before}{TITLE}{groups}{after}"))
 }

@@ -200,7 +200,7 @@ fn every_suggested_command_exists() {
         plain.message.split("SUBCOMMANDS:").nth(1).and_then(|rest| rest.split("\n\n").next()).unwrap();
     // The extra line is the `help` subcommand, which clap adds.
     assert_eq!(listed.trim().lines().count(), COMMANDS.len() + 1, "{listed}");
-    assert!(tool.contains("\n\n  Set up hosts:\n    init ") && tool.contains("\n\nEXIT STATUS"), "{tool}");
+    assert!(tool.contains("\n\nEXIT STATUS"), "{tool}");
 }
 
 #[test]
@@ -211,7 +211,11 @@ fn help_lists_everyday_commands_first_internal_ones_last_and_each_once() {
     let (_, list) = help.split_once("SUBCOMMANDS:\n  Everyday commands:\n").unwrap();
     let (list, _) = list.split_once("EXIT STATUS").unwrap();
     let names = Vec::from_iter(list.lines().filter_map(|line| line.strip_prefix("    ")?.split(' ').next()));
-    assert_eq!(names[..4], ["status", "get", "put", "delete"]);
+    assert_eq!(names[..5], ["status", "get", "put", "cas", "delete"]);
+    let groups = Vec::from_iter(list.split("\n\n"));
+    assert!(groups[1].starts_with("  Change membership and partitions:\n    members "), "{list}");
+    let redis = groups.iter().find(|group| group.starts_with("  Serve Redis clients:\n")).unwrap();
+    assert_eq!(redis.matches("Redis").count(), list.matches("Redis").count(), "{list}");
     assert_eq!(names[names.len() - 2..], ["refresh", "kubernetes"]);
     for command in COMMANDS.iter() {
         assert_eq!(names.iter().filter(|name| *name == command).count(), 1, "{command}");
