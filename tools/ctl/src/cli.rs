@@ -68,8 +68,7 @@ pub(crate) use watch::Watch;
 #[derive(Clone, Debug, Default, PartialEq, StructOpt)]
 pub(crate) struct Options {
     /// Nodes to contact; one reachable node is enough [default: $HAYSTACK_CONNECT, or the cluster and key that
-    /// `init --redis`, `init --instances` or `install` wrote to /etc/haystack, or
-    /// 127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402]
+    /// `init` or `install` wrote to /etc/haystack, or 127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402]
     #[structopt(long, value_name = "HOST:PORT,...")]
     pub(crate) connect: Option<Addresses>,
     /// File with a client key or the cluster key [default: $HAYSTACK_KEY_FILE, or no key]

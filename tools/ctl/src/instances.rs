@@ -226,10 +226,15 @@ pub(crate) fn rotated_keys(dir: &Path) -> Option<String> {
     keys.cluster_keys().ne(local.cluster_keys()).then(|| keys.cluster_lines().collect())
 }
 
-/// Like [`of_host`], but a single daemon counts only if it was set up from a bundle. On other hosts, commands without
-/// addresses have always gone to `haystackd dev`, and must not reach a production cluster instead.
+/// Like [`of_host`], but only if a config sets `listen`, as every config from `init` and `install` does. The package's
+/// default config does not, so that commands on such a host also reach all nodes of `haystackd dev`.
 pub(crate) fn complete(options: Options, dir: &Path) -> Options {
-    if files_in(dir).is_empty() && !dir.join(TLS_NAMES).exists() { options } else { of_host(options, dir) }
+    let is_set_up = match read_configs(dir) {
+        // `of_host` warns of the unreadable files.
+        (configs, Some(_)) if configs.is_empty() => dir.join(CONFIG).exists() || !files_in(dir).is_empty(),
+        (configs, _) => configs.iter().any(|config| !config.listen.is_empty()),
+    };
+    if is_set_up { of_host(options, dir) } else { options }
 }
 
 /// Unless `options` has addresses, fills in the addresses, key file and cluster name of the daemons in `dir`.
@@ -268,6 +273,8 @@ pub(crate) fn of_host(mut options: Options, dir: &Path) -> Options {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::{self, Asked};
+    use crate::context::Context;
 
     #[test]
     fn instance_configs_supply_the_options_unless_addresses_are_given() {
@@ -286,12 +293,12 @@ mod tests {
     }
 
     #[test]
-    fn a_single_config_supplies_the_options_only_if_it_came_from_a_bundle() {
+    fn a_single_config_supplies_the_options_unless_it_is_the_default_of_the_package() {
         let dir = tempfile::tempdir().unwrap();
         let found = || complete(Options::default(), dir.path());
-        fs::write(dir.path().join(CONFIG), "listen = '[::]'\nfounders = ['n1']\nkey_file = 'k'").unwrap();
+        fs::write(dir.path().join(CONFIG), include_str!("../../../daemon/haystackd/haystackd.toml")).unwrap();
         assert_eq!(found(), Options::default());
-        fs::write(dir.path().join(TLS_NAMES), "").unwrap();
+        fs::write(dir.path().join(CONFIG), "listen = '[::]'\nfounders = ['n1']\nkey_file = 'k'").unwrap();
         assert_eq!(found().connect.unwrap().0, ["127.0.0.1:7400", "n1"]);
         assert_eq!(found().key_file, Some(dir.path().join("k")));
 
@@ -299,5 +306,18 @@ mod tests {
         assert_eq!(found().connect.unwrap().0, ["127.0.0.1:7400", "n4"]);
         fs::write(dir.path().join(CONFIG), "listen = '[::]'\nfounders = ['copy']").unwrap();
         assert_eq!(found().connect.unwrap().0, ["127.0.0.1:7400", "copy"]);
+    }
+
+    #[test]
+    fn the_files_of_a_plain_init_supply_the_addresses_and_the_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let line = ["haystackctl", "init", "n1.example", "n2.example", "--dir", dir.path().to_str().unwrap()];
+        let Ok(Asked::Command(init, options)) = cli::parse(line.map(Into::into)) else {
+            panic!("no command")
+        };
+        crate::commands::run(&init, &options.try_into().unwrap()).unwrap();
+        let context = Context::try_from(complete(Options::default(), dir.path())).unwrap();
+        assert_eq!(context.addresses, ["127.0.0.1:7400", "n1.example", "n2.example"]);
+        assert!(context.keys.is_cluster());
     }
 }
