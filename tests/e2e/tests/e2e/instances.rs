@@ -44,6 +44,14 @@ fn instances_share_a_host_and_its_memory_but_no_name_port_or_directory() {
 }
 
 #[test]
+fn the_daemon_takes_the_replication_factor_and_the_number_of_partitions_from_init() {
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path(), "--replicas 1 --partitions 12 127.0.0.1:7500").unwrap();
+    let file = dir.path().join("haystackd.toml");
+    assert_eq!(["replicas", "partitions"].map(|key| effective(&file, key)), ["1", "12"]);
+}
+
+#[test]
 fn failed_or_repeated_init_changes_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let files = || {

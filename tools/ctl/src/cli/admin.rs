@@ -188,7 +188,7 @@ pub(crate) enum UpgradeCommand {
     Finalize,
 }
 
-fn replicas(text: &str) -> Result<u32, String> {
+pub(super) fn replicas(text: &str) -> Result<u32, String> {
     let count = text.parse().ok().filter(|count| (1..=REPLICAS_LIMIT as u32).contains(count));
     count.ok_or_else(|| format!("invalid replica count `{text}`: use a number from 1 to {REPLICAS_LIMIT}"))
 }

@@ -5,10 +5,12 @@ use std::path::PathBuf;
 
 use haystack_wire::address::Address;
 use haystack_wire::message::caches::CacheRule;
-use haystack_wire::message::directory::NAME_LIMIT;
+use haystack_wire::message::directory::{GROUPS_LIMIT, NAME_LIMIT};
 use haystack_wire::message::membership::META_TEXT_LIMIT;
 use rustls::pki_types::DnsName;
 use structopt::StructOpt;
+
+use super::admin::replicas;
 
 const INSTANCES_MAX: u16 = 32;
 /// The default port of the `metrics` setting.
@@ -24,6 +26,13 @@ pub(crate) struct Init {
     /// All initial members or, with --join, some current members: HOST or HOST:PORT
     #[structopt(value_name = "HOST", required = true, use_delimiter = true, parse(try_from_str = host))]
     pub(crate) hosts: Vec<String>,
+    /// Replicas per partition, 1 to 9; `set replicas` changes it later [default: 3]
+    #[structopt(long, value_name = "N", conflicts_with_all = &["join", "from"], parse(try_from_str = replicas))]
+    pub(crate) replicas: Option<u32>,
+    /// Number of partitions, 1 to 1024. This turns off the setting `auto_split` [default: one, which splits as its data
+    /// and load grow]
+    #[structopt(long, value_name = "N", conflicts_with_all = &["join", "from"], parse(try_from_str = partitions))]
+    pub(crate) partitions: Option<u32>,
     /// Serve Redis and Sentinel clients over the network, with a user and TLS. Prints the URL for applications, and writes
     /// `cluster.bundle`, from which `install` sets up the other hosts
     #[structopt(long)]
@@ -195,6 +204,13 @@ fn master_name(text: &str) -> Result<String, String> {
         return Err(format!("expected a name of 1 to {BYTES_MAX} bytes, without spaces"));
     }
     Ok(text.to_owned())
+}
+
+fn partitions(text: &str) -> Result<u32, String> {
+    let count = text.parse().ok().filter(|count| (1..=GROUPS_LIMIT as u32).contains(count));
+    count.ok_or_else(|| {
+        format!("expected a number from 1 to {GROUPS_LIMIT}, found `{text}`. For automatic splits, omit the option")
+    })
 }
 
 fn instances(text: &str) -> Result<u16, String> {

@@ -34,6 +34,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::key::random;
+use super::orders::warn_of_few_replicas;
 use crate::cli::{Init, METRICS_PORT};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -56,6 +57,7 @@ pub(crate) use users::save_users;
 pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     check(&asked.hosts, asked.join)?;
     check_redis(asked)?;
+    check_replicas(asked)?;
     site::check(asked)?;
     let key = asked.dir.join(CLUSTER_KEY);
     if asked.join && !key.exists() {
@@ -90,6 +92,7 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     if !asked.join && asked.instances > Some(1) && asked.hosts.len() < 3 {
         say("warning: with fewer than three hosts, one host holds a majority of a partition's replicas");
     }
+    asked.replicas.into_iter().for_each(warn_of_few_replicas);
     if asked.redis {
         return redis::init(asked, files, context);
     }
@@ -174,6 +177,18 @@ fn check_redis(asked: &Init) -> Result<(), Failure> {
     Err(Failure::usage(problem))
 }
 
+/// Refuses a replication factor with which the cluster would start under-replicated, as `set replicas` does.
+fn check_replicas(asked: &Init) -> Result<(), Failure> {
+    let daemons = asked.hosts.len() * usize::from(asked.instances.unwrap_or(1));
+    match asked.replicas {
+        Some(replicas) if replicas as usize > daemons => Err(Failure::usage(format!(
+            "{replicas} replicas need {replicas} nodes, but the cluster starts with {daemons}: list more hosts, or run \
+             `haystackctl set replicas {replicas}` once they have joined"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Checks that the hosts can form one cluster.
 fn check(hosts: &[String], join: bool) -> Result<(), Failure> {
     if hosts.len() > FOUNDERS_LIMIT {
@@ -214,6 +229,7 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
         (statements::FOUNDERS_COMMENT, "founders")
     };
     let members = statements::list(key, &members);
+    let sizes = layout::bootstrap_settings(asked);
     let advertise = if asked.join {
         let own = own_address(&asked.hosts[0])?;
         let own = if shows_port { SocketAddr::new(own, port).to_string() } else { own.to_string() };
@@ -245,6 +261,7 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
         "# Configuration of haystackd. The manual page haystackd(8) explains all keys.\n\n\
          {comment}\n\
          {members}\n\
+         {sizes}\
          # Listen on all addresses of this host.\n\
          listen = \"{listen}\"\n\n\
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\

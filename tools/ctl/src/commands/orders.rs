@@ -97,11 +97,16 @@ pub(crate) fn rebalance(how: How, context: &Context) -> Result<Exit, Failure> {
 pub(crate) fn set(asked: &SetCommand, context: &Context) -> Result<Exit, Failure> {
     let SetCommand::Replicas(asked) = asked;
     let degree = asked.replicas;
+    warn_of_few_replicas(degree);
+    Admin::open(context)?.order(Order::Degree { degree }, asked.how, &Goal::Degree(degree))
+}
+
+/// Warns of a replication factor that tolerates no failure.
+pub(super) fn warn_of_few_replicas(degree: u32) {
     if degree < 3 {
         let lost = if degree == 1 { "loses data" } else { "makes partitions unavailable" };
         say(&format!("with fewer than 3 replicas the loss of one node {lost}"));
     }
-    Admin::open(context)?.order(Order::Degree { degree }, asked.how, &Goal::Degree(degree))
 }
 
 /// Splits a partition.

@@ -128,6 +128,33 @@ fn a_script_may_add_each_key_that_init_has_not_always_written() {
 }
 
 #[test]
+fn every_initial_member_gets_the_replication_factor_and_the_number_of_partitions() {
+    let hosts = Hosts::new();
+    hosts.succeeds("init a b c d e --replicas 5 --partitions 12 --dir plain");
+    hosts.succeeds("init --redis 127.0.0.1 --instances 5 --replicas 5 --partitions 12 --dir a");
+    hosts.succeeds("install a/cluster.bundle --dir b");
+    for path in ["plain/haystackd.toml", "a/instance-1.toml", "b/instance-5.toml"] {
+        let config: toml::Table = hosts.read(path).parse().unwrap();
+        assert_eq!(
+            ["replicas", "partitions"].map(|key| config[key].as_integer()),
+            [Some(5), Some(12)],
+            "{path}"
+        );
+    }
+    let (status, _, said) = hosts.run("init a b c --replicas 1 --dir thin");
+    assert!(status == 0 && said.contains("the loss of one node loses data"), "{said}");
+
+    hosts.refuses("c", "init a b c --replicas 5", "5 replicas need 5 nodes, but the cluster starts with 3");
+    hosts.refuses("c", "init a b c --replicas 0", "from 1 to 9");
+    for count in ["0", "1025", "auto"] {
+        hosts.refuses("c", &format!("init a b c --partitions {count}"), "from 1 to 1024");
+    }
+    for flag in ["--replicas", "--partitions"] {
+        hosts.refuses("c", &format!("init --join localhost {flag} 1"), "cannot be used with");
+    }
+}
+
+#[test]
 fn each_host_gets_the_shared_files_and_a_certificate_of_its_own() {
     let hosts = Hosts::new();
     let said = hosts.succeeds("init --redis ::1 --in-memory --instances 2 --dir a");

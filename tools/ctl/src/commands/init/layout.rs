@@ -60,6 +60,21 @@ pub(super) fn founders(hosts: &[String], count: u16) -> Result<Vec<String>, Fail
     Ok(hosts.iter().filter_map(|host| host.parse().ok()).flat_map(daemons).collect())
 }
 
+/// The config lines of `--replicas` and `--partitions`.
+pub(super) fn bootstrap_settings(asked: &Init) -> String {
+    let settings = [
+        ("Replicas per partition", "replicas", asked.replicas),
+        ("Number of partitions", "partitions", asked.partitions),
+    ];
+    let lines = |(what, key, count): (&str, &str, Option<u32>)| {
+        Some(format!(
+            "# {what} at bootstrap. It must be identical on all initial members.\n{key} = {}\n\n",
+            count?
+        ))
+    };
+    settings.into_iter().filter_map(lines).collect()
+}
+
 /// The address of the Redis ports, if they are for this host alone. Another name for clients shows that they are not.
 pub(super) fn loopback_of(asked: &Init) -> Option<IpAddr> {
     let [host] = &without_ports(&asked.hosts)[..] else { return None };
