@@ -61,7 +61,8 @@ pub(crate) struct Init {
         parse(from_os_str)
     )]
     pub(crate) from: Option<PathBuf>,
-    /// Create the config for a node that joins an existing cluster; requires that cluster's `cluster.key`
+    /// Create the config for a node that joins an existing cluster; requires that cluster's `cluster.key`. The node is
+    /// durable unless the cluster is in memory mode
     #[structopt(long)]
     pub(crate) join: bool,
     /// Keep data in memory only, by writing `durable = false`. A restart then discards the node's replicas

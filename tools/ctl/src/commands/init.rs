@@ -8,6 +8,7 @@ mod host;
 mod install;
 mod layout;
 mod mandate;
+mod mode;
 mod redis;
 mod refresh;
 mod replace;
@@ -83,8 +84,9 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     let config_names: Vec<String> = asked
         .instances
         .map_or_else(|| vec![CONFIG.to_owned()], |count| (1..=count).map(instances::file_name).collect());
+    let is_in_memory = mode::is_in_memory(asked, context)?;
     for (index, name) in (0..).zip(config_names) {
-        files.push((name, config(asked, index)?));
+        files.push((name, config(asked, index, is_in_memory)?));
     }
     if !files::is_taken(&asked.dir, BACKUP) || asked.redis {
         files.push((BACKUP.to_owned(), BACKUP_TEMPLATE.to_owned()));
@@ -216,7 +218,7 @@ fn check(hosts: &[String], join: bool) -> Result<(), Failure> {
 }
 
 /// The config of the daemon with this index on its host.
-fn config(asked: &Init, index: u16) -> Result<String, Failure> {
+fn config(asked: &Init, index: u16, is_in_memory: bool) -> Result<String, Failure> {
     let members = match asked.instances {
         Some(count) if !asked.join => layout::founders(&asked.hosts, count)?,
         _ => asked.hosts.clone(),
@@ -247,7 +249,7 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
         None => layout::single_redis_examples(),
     };
     let storage =
-        if asked.in_memory { format!("{MEMORY_MODE_COMMENT}\n{MEMORY_MODE}\n\n") } else { String::new() };
+        if is_in_memory { format!("{MEMORY_MODE_COMMENT}\n{MEMORY_MODE}\n\n") } else { String::new() };
     let rules = CacheRules::new(asked.cache.clone())
         .map_err(|problem| Failure::usage(format!("--cache: {problem}")))?;
     let rules = Vec::from_iter(rules.iter().map(|rule| Value::from(rule.to_string()).to_string()));

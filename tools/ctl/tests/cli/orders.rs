@@ -2,6 +2,7 @@
 
 mod cluster;
 mod found;
+mod join;
 mod recover;
 
 use std::io::{BufRead as _, BufReader, Read as _};
