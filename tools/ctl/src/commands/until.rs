@@ -129,8 +129,17 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Polls the cluster once.
+    /// Polls the cluster.
     pub(crate) fn look(&mut self, goal: &Goal, connection: &mut Connection, context: &Context) -> Seen {
+        match self.poll(goal, connection, context) {
+            // A plan that completes between the two requests of a poll is in neither answer. The next status shows it.
+            Seen::Reached if goal.is_placement() => self.poll(goal, connection, context),
+            seen => seen,
+        }
+    }
+
+    /// Fetches the status and then the plans, and compares them with the goal.
+    fn poll(&mut self, goal: &Goal, connection: &mut Connection, context: &Context) -> Seen {
         let view = match look(connection, POLL_TIMEOUT) {
             Ok(view) => view,
             Err(error) if error.is_cluster_conflict() => return Seen::Nothing(error.to_string()),
@@ -172,7 +181,7 @@ impl Watch {
         self.was_in_force = is_in_force;
         let behind =
             if matches!(goal, Goal::Restart | Goal::RestartHost(_)) { self.behind(view) } else { Vec::new() };
-        match goal.left(view, &plans) {
+        match goal.left(view, &plans).or_else(|| goal::unrecorded(view).filter(|_| goal.is_placement())) {
             Some(left) => {
                 let bytes = haystack_status::plans::sum(view, &plans);
                 Seen::Left(left, plans, bytes)

@@ -224,6 +224,22 @@ fn a_wait_ends_when_the_request_has_taken_effect() {
 }
 
 #[test]
+fn a_wait_does_not_succeed_if_a_plan_of_an_earlier_request_undoes_its_goal() {
+    for is_hasty in [false, true] {
+        let daemon = cluster();
+        assert_eq!(ctl(&daemon, "set replicas 1").0, 0);
+        // The factor is 3 again, but the plans that shrink the partitions are still open.
+        daemon.script(|cluster| {
+            cluster.status.degree = 3;
+            cluster.refuses = Some("that is so already".to_owned());
+            cluster.is_hasty = is_hasty;
+        });
+        let (status, _, said) = ctl(&daemon, "set replicas 3 --wait --timeout 3");
+        assert!(status == 1 && said.contains("timed out: "), "{is_hasty}: {said}");
+    }
+}
+
+#[test]
 fn a_timed_out_or_interrupted_wait_can_be_resumed() {
     let daemon = cluster();
     daemon.script(|cluster| {

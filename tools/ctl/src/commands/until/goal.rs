@@ -53,7 +53,7 @@ impl Goal {
     pub(crate) fn left(&self, view: &View, plans: &Plans) -> Option<Left> {
         let (steps, what) = match self {
             Self::Empty(node, name) => empty(view, plans, *node, name, self.is_in_force(view)),
-            Self::Degree(degree) => even(view, *degree),
+            Self::Degree(degree) => even(view, plans, *degree),
             Self::Balanced => level(view, plans),
             Self::Split(group, slots) => divided(view, *group, *slots),
             Self::NoPlans => calm(view, plans),
@@ -67,6 +67,11 @@ impl Goal {
             }
         };
         (steps > 0).then_some(Left { steps, what })
+    }
+
+    /// Whether the goal is a placement of replicas, which a later view change of a group can undo.
+    pub(crate) const fn is_placement(&self) -> bool {
+        matches!(self, Self::Empty(..) | Self::Degree(_))
     }
 
     /// Whether the status shows the request as recorded in the directory.
@@ -137,7 +142,7 @@ fn empty(view: &View, plans: &Plans, node: NodeId, name: &str, is_in_force: bool
     }
 }
 
-fn even(view: &View, degree: u32) -> (usize, Vec<String>) {
+fn even(view: &View, plans: &Plans, degree: u32) -> (usize, Vec<String>) {
     if view.base.degree != degree {
         return (1, vec![format!("the replication factor is not {} yet", degree)]);
     }
@@ -147,9 +152,27 @@ fn even(view: &View, degree: u32) -> (usize, Vec<String>) {
         .map(|group| differs(group.replicas.len()))
         .filter(|steps| *steps > 0)
         .fold((0, 0), |sum, steps| (sum.0 + 1, sum.1 + steps));
+    // A plan of an earlier replication factor may still be decided. The directory's size does not follow the factor.
+    let open = plans.plans.iter().map(|status| &status.plan);
+    let contrary = open.filter(|plan| plan.group != GroupId::DIRECTORY && plan.replicas.len() != degree as usize).count();
+    if steps == 0 && contrary > 0 {
+        let plans = count(contrary as u64, "open plan");
+        return (contrary, vec![format!("{plans} would change the number of replicas again")]);
+    }
     let partitions = count(uneven, "partition");
     let verb = if uneven == 1 { "has" } else { "have" };
     (steps, vec![format!("{partitions} {verb} more or fewer than {}", count(u64::from(degree), "replica"))])
+}
+
+/// The groups that have decided a view which the partition map lacks. Their replicas are not the listed ones, even if the
+/// plan of that view was aborted.
+pub(super) fn unrecorded(view: &View) -> Option<Left> {
+    let is_ahead = |group: &&GroupStatus| {
+        let mut reports = group.replicas.iter().filter_map(|replica| replica.report);
+        reports.any(|report| report.history == group.history && report.view > group.view)
+    };
+    let names = names(view.groups.iter().filter(is_ahead))?;
+    Some(Left { steps: 1, what: vec![format!("{names}: the latest change of replicas is not recorded yet")] })
 }
 
 /// The remaining work of a rebalance. Rebalancing pauses while a node with replicas is down, so an empty plan list does

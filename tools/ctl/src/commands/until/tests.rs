@@ -52,6 +52,28 @@ fn the_replication_goal_is_reached_when_every_partition_has_that_many_replicas()
     assert_eq!(told, (4, "2 partitions have more or fewer than 5 replicas".into()));
 }
 
+#[test]
+fn the_replication_goal_is_not_reached_while_a_plan_of_an_earlier_factor_is_open() {
+    let view = view_of([status_of(1)]);
+    let shrinking = plans([plan(1, 1, &[1], Purpose::Degree), plan(2, 2, &[2], Purpose::Degree)]);
+    let told = left(&Goal::Degree(3), &view, &shrinking);
+    assert_eq!(told, (2, "2 open plans would change the number of replicas again".into()));
+    let harmless = plans([plan(1, 1, &[1, 2, 4], Purpose::Balance), plan(2, 0, &[1, 2, 3, 4], Purpose::Degree)]);
+    assert_eq!(Goal::Degree(3).left(&view, &harmless), None);
+}
+
+#[test]
+fn a_placement_is_not_reached_while_a_group_is_ahead_of_the_map() {
+    for goal in [Goal::Degree(3), Goal::Empty(node(9), "n9".to_owned())] {
+        let mut status = status_of(1);
+        let see = |status| Watch::default().judge(&goal, &view_of([status]), Plans::default());
+        assert_eq!(see(status.clone()), Seen::Reached);
+        status.groups[1].replicas[0].report.as_mut().unwrap().view.0 += 1;
+        let Seen::Left(left, ..) = see(status) else { panic!("{goal:?} is reached") };
+        assert_eq!(left.what, ["partition 1: the latest change of replicas is not recorded yet"]);
+    }
+}
+
 fn rest_of(goal: &Goal, view: &View) -> Option<Left> {
     goal.left(view, &Plans::default())
 }

@@ -37,6 +37,8 @@ pub(crate) struct Cluster {
     pub(crate) is_unsure: bool,
     /// Whether the coordinator is unreachable, so that only status requests are answered.
     pub(crate) is_headless: bool,
+    /// Whether the open plans complete just before they are listed, and thus after the preceding status.
+    pub(crate) is_hasty: bool,
     next: u64,
 }
 
@@ -84,6 +86,7 @@ impl Cluster {
             refuses: None,
             is_unsure: false,
             is_headless: false,
+            is_hasty: false,
             next: 0,
         }
     }
@@ -249,6 +252,9 @@ impl Cluster {
                 AdminReply::Done("it is taken".to_owned())
             }
             AdminRequest::Plans => {
+                while self.is_hasty && !self.plans.plans.is_empty() {
+                    self.advance();
+                }
                 let plans = self.plans.clone();
                 self.advance();
                 AdminReply::Plans(plans)
