@@ -4,6 +4,7 @@
 mod goal;
 pub(super) mod hosts;
 mod progress;
+mod unused;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -77,7 +78,8 @@ pub(crate) fn wait(goal: &Goal, connection: &mut Connection, context: &Context) 
         let missing = match watch.look(goal, connection, context) {
             Seen::Reached => {
                 drop(progress);
-                say(&format!("{} (waited {})", goal.reached(), units::about_time(now() - start)));
+                let result = watch.shortfall.unwrap_or_else(|| goal.reached());
+                say(&format!("{result} (waited {})", units::about_time(now() - start)));
                 return Ok(Waited::Reached);
             }
             Seen::Revoked(why) => {
@@ -126,6 +128,8 @@ pub(crate) struct Watch {
     dropped: usize,
     /// Each group's decided index at the previous poll.
     decided: BTreeMap<GroupId, LogIndex>,
+    /// What a finished rebalance has not achieved. It replaces the message of the reached goal.
+    shortfall: Option<String>,
 }
 
 impl Watch {
@@ -193,7 +197,10 @@ impl Watch {
             None if !behind.is_empty() => {
                 Seen::Left(Left { steps: behind.len(), what: behind }, plans, (0, 0))
             }
-            None => Seen::Reached,
+            None => {
+                self.shortfall = unused::explanation(view).filter(|_| *goal == Goal::Balanced);
+                Seen::Reached
+            }
         }
     }
 

@@ -209,7 +209,7 @@ fn a_wait_ends_when_the_request_has_taken_effect() {
         ("replace n3 n4 --wait", "n3 has no replicas left"),
         ("set replicas 4 --wait", "every partition has 4 replicas"),
         ("split 2 --wait", "partition 2 is split"),
-        ("rebalance --wait", "replicas and leaders are balanced"),
+        ("rebalance --wait", "nothing is left to move, but n4 holds no partition"),
     ] {
         let daemon = cluster();
         if line.starts_with("remove") || line.starts_with("drain") || line.starts_with("replace") {
@@ -221,6 +221,14 @@ fn a_wait_ends_when_the_request_has_taken_effect() {
         assert!(said.lines().last().unwrap().contains(reached), "{line}: {said}");
         assert!(daemon.script(|cluster| cluster.plans.plans.is_empty()), "{line}");
     }
+}
+
+#[test]
+fn a_rebalance_is_called_balanced_if_every_node_holds_a_partition() {
+    let daemon = cluster();
+    daemon.script(|cluster| cluster.status.groups[2].replicas[2].node = node(4));
+    let (status, _, said) = ctl(&daemon, "rebalance --wait");
+    assert!(status == 0 && said.contains("replicas and leaders are balanced (waited"), "{said}");
 }
 
 #[test]
