@@ -171,7 +171,7 @@ pub(crate) enum Command {
     Backup(Backup),
     /// Fill a new, empty cluster from a backup, or bring a prefix back into a running one
     Restore(Restore),
-    /// Move all replicas off a node so that it can be retired
+    /// Move all replicas off one or more nodes, so that they can be retired
     Drain(Leave),
     /// Cancel the drain of a node
     Keep(Keep),

@@ -19,9 +19,9 @@ pub(crate) struct How {
 /// Arguments of `drain`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Leave {
-    /// Node name, address or ID prefix
-    #[structopt(value_name = "NODE")]
-    pub(crate) node: String,
+    /// Node names, addresses or ID prefixes. All are checked before any is drained
+    #[structopt(value_name = "NODE", required = true)]
+    pub(crate) nodes: Vec<String>,
     #[structopt(flatten)]
     pub(crate) how: How,
 }

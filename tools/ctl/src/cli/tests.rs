@@ -62,7 +62,6 @@ fn an_invalid_command_line_is_a_usage_failure_but_help_is_not() {
         "haystackctl --connect , status",
         "haystackctl get k --stael",
         "haystackctl drain",
-        "haystackctl drain n1 n2",
         "haystackctl drain n1 --plan --wait",
         "haystackctl replace n1",
         "haystackctl set",

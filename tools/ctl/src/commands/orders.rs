@@ -1,10 +1,12 @@
 //! Admin requests to the coordinator: `drain`, `keep`, `remove`, `replace`, `rebalance`, `set replicas`, `split`,
 //! `transfer-leader` and `abort`.
 
+mod drain;
+
 use haystack_client::{Connection, GroupId, GroupStatus, NodeId};
 use haystack_status::{plans, zones};
 use haystack_wire::message::directory::NodeState;
-use haystack_wire::message::plan::Order;
+use haystack_wire::message::plan::{Order, Plans};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -14,10 +16,11 @@ use super::node::{find_node, find_replaced_node, find_silent_node};
 use super::status;
 use super::status::{View, connect_founded};
 use super::until::{Goal, Waited, wait};
-use crate::cli::{Abort, How, Keep, Leave, Remove, Replace, SetCommand, Split, TransferLeader};
+use crate::cli::{Abort, How, Keep, Remove, Replace, SetCommand, Split, TransferLeader};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
+pub(crate) use drain::drain;
 
 /// A connection for admin requests, with the cluster's status before the request.
 struct Admin<'a> {
@@ -26,21 +29,10 @@ struct Admin<'a> {
     view: View,
 }
 
-/// Moves all replicas off a node.
-///
-/// # Errors
-/// If there is no such node, the request is refused, or its outcome is unknown.
-pub(crate) fn drain(asked: &Leave, context: &Context) -> Result<Exit, Failure> {
-    let admin = Admin::open(context)?;
-    let node = find_node(&admin.view, &asked.node)?;
-    let goal = admin.without(node);
-    admin.order(Order::Drain { node }, asked.how, &goal)
-}
-
 /// Cancels the drain of a node.
 ///
 /// # Errors
-/// As [`drain`].
+/// If there is no such node, the request is refused, or its outcome is unknown.
 pub(crate) fn keep(asked: &Keep, context: &Context) -> Result<Exit, Failure> {
     let admin = Admin::open(context)?;
     let node = find_node(&admin.view, &asked.node)?;
@@ -50,7 +42,7 @@ pub(crate) fn keep(asked: &Keep, context: &Context) -> Result<Exit, Failure> {
 /// Permanently removes an unreachable node.
 ///
 /// # Errors
-/// As [`drain`].
+/// As [`keep`].
 pub(crate) fn remove(asked: &Remove, context: &Context) -> Result<Exit, Failure> {
     let admin = Admin::open(context)?;
     let node = find_silent_node(&admin.view, &asked.node)?;
@@ -68,7 +60,7 @@ pub(crate) fn remove(asked: &Remove, context: &Context) -> Result<Exit, Failure>
 /// Moves all replicas of a node to another node.
 ///
 /// # Errors
-/// As [`drain`].
+/// As [`keep`].
 pub(crate) fn replace(asked: &Replace, context: &Context) -> Result<Exit, Failure> {
     let admin = Admin::open(context)?;
     // A dead node and its replacement may have the same name.
@@ -85,7 +77,7 @@ pub(crate) fn replace(asked: &Replace, context: &Context) -> Result<Exit, Failur
 /// Spreads replicas and leaders evenly.
 ///
 /// # Errors
-/// As [`drain`].
+/// As [`keep`].
 pub(crate) fn rebalance(how: How, context: &Context) -> Result<Exit, Failure> {
     Admin::open(context)?.order(Order::Rebalance, how, &Goal::Balanced)
 }
@@ -93,7 +85,7 @@ pub(crate) fn rebalance(how: How, context: &Context) -> Result<Exit, Failure> {
 /// Changes how many replicas partitions have.
 ///
 /// # Errors
-/// As [`drain`].
+/// As [`keep`].
 pub(crate) fn set(asked: &SetCommand, context: &Context) -> Result<Exit, Failure> {
     let SetCommand::Replicas(asked) = asked;
     let degree = asked.replicas;
@@ -112,7 +104,7 @@ pub(super) fn warn_of_few_replicas(degree: u32) {
 /// Splits a partition.
 ///
 /// # Errors
-/// As [`drain`].
+/// As [`keep`].
 pub(crate) fn split(asked: &Split, context: &Context) -> Result<Exit, Failure> {
     let admin = Admin::open(context)?;
     let group = admin.group(asked.partition)?;
@@ -123,7 +115,7 @@ pub(crate) fn split(asked: &Split, context: &Context) -> Result<Exit, Failure> {
 /// Transfers a group's leadership to another replica.
 ///
 /// # Errors
-/// As [`drain`].
+/// As [`keep`].
 pub(crate) fn transfer_leader(asked: &TransferLeader, context: &Context) -> Result<Exit, Failure> {
     let admin = Admin::open(context)?;
     let group = admin.group(asked.group)?.group;
@@ -134,7 +126,7 @@ pub(crate) fn transfer_leader(asked: &TransferLeader, context: &Context) -> Resu
 /// Cancels a plan.
 ///
 /// # Errors
-/// As [`drain`].
+/// As [`keep`].
 pub(crate) fn abort(asked: &Abort, context: &Context) -> Result<Exit, Failure> {
     Admin::open(context)?.order_at_once(Order::Abort { plan: asked.plan })
 }
@@ -182,42 +174,52 @@ impl<'a> Admin<'a> {
 
     /// Sends an admin request. With `--plan` it is a dry run, and with `--wait` this waits for `goal`.
     fn order(mut self, order: Order, how: How, goal: &Goal) -> Result<Exit, Failure> {
-        let context = self.context;
-        // Trust the status only if the coordinator is reachable. Otherwise it may be out of date.
-        let is_in_effect =
-            self.is_in_effect(&order) && self.view.coordinator().is_some_and(|known| known.answers);
         let leaving = match order {
             Order::Drain { node } | Order::Remove { node, .. } | Order::Replace { old: node, .. } => {
                 Some(node)
             }
             _ => None,
         };
+        let leaving = leaving.filter(|_| !self.is_in_effect(&order));
         warn_of_zones(&self.view, &order);
-        let taken = ask::order(&mut self.connection, self.view.admin_target(), order, how.plan);
-        if let Some(node) = leaving.filter(|_| taken.is_ok()) {
-            warn_of_departure(&self.view, node, context);
+        let accepted = self.send(order, how.plan)?;
+        if let Some(node) = leaving {
+            warn_of_departure(&self.view, node, self.context);
         }
-        let next = match taken {
-            Ok(Accepted::Done(next)) => next,
+        match accepted {
+            Accepted::Would(plans) => self.preview(&plans),
+            Accepted::Done(next) => self.finish(next, how, goal),
+        }
+    }
+
+    /// Sends one request to the coordinator. With `dry`, it changes nothing.
+    fn send(&mut self, order: Order, dry: bool) -> Result<Accepted, Failure> {
+        // Trust the status only if the coordinator is reachable. Otherwise it may be out of date.
+        let is_in_effect =
+            self.is_in_effect(&order) && self.view.coordinator().is_some_and(|known| known.answers);
+        match ask::order(&mut self.connection, self.view.admin_target(), order, dry) {
+            Ok(accepted) => Ok(accepted),
+            Err(denial) if dry => Err(denial.failure(self.context)),
             // Repeating a request that is already in effect succeeds, so that a wait can be resumed.
-            Err(Denial::Refused(why)) if is_in_effect && !how.plan => why,
-            Ok(Accepted::Would(plans)) if context.json => {
-                output::json(&plans::shape(&self.view, &plans, true))?;
-                return Ok(Exit::Done);
-            }
-            Ok(Accepted::Would(plans)) => {
-                output::line(&plans::text(&self.view, &plans, true))?;
-                if !plans.plans.is_empty() {
-                    say("these are the next moves; more may follow once they have finished");
-                }
-                return Ok(Exit::Done);
-            }
-            Err(denial) if how.plan => return Err(denial.failure(context)),
-            Err(denial) => return Err(denial.failure_of_order(context)),
-        };
-        say(&next);
-        let waited = how.wait.then(|| wait(goal, &mut self.connection, context)).transpose()?;
-        if context.json {
+            Err(Denial::Refused(why)) if is_in_effect => Ok(Accepted::Done(why)),
+            Err(denial) => Err(denial.failure_of_order(self.context)),
+        }
+    }
+
+    /// Prints the result of a dry run.
+    fn preview(&self, plans: &Plans) -> Result<Exit, Failure> {
+        self.context.print(&plans::text(&self.view, plans, true), &plans::shape(&self.view, plans, true))?;
+        if !self.context.json && !plans.plans.is_empty() {
+            say("these are the next moves; more may follow once they have finished");
+        }
+        Ok(Exit::Done)
+    }
+
+    /// Prints the coordinator's reply and, with `--wait`, waits for `goal`.
+    fn finish(mut self, next: String, how: How, goal: &Goal) -> Result<Exit, Failure> {
+        next.lines().for_each(say);
+        let waited = how.wait.then(|| wait(goal, &mut self.connection, self.context)).transpose()?;
+        if self.context.json {
             let complete = waited.as_ref().map(|waited| *waited == Waited::Reached);
             let missing = waited.as_ref().map(Waited::missing).unwrap_or_default();
             output::json(&OrderJson { complete, missing, message: next })?;

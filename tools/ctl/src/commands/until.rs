@@ -180,7 +180,7 @@ impl Watch {
         let is_in_force = goal.is_in_force(view);
         self.dropped = if goal.is_dropped(view, &plans) { self.dropped + 1 } else { 0 };
         if (self.was_in_force && !is_in_force) || self.dropped >= DROPPED_POLLS {
-            return Seen::Revoked(goal.revoked());
+            return Seen::Revoked(goal.revoked(view));
         }
         self.was_in_force = is_in_force;
         let behind =

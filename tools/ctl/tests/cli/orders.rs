@@ -1,6 +1,7 @@
 //! Runs the admin commands of `haystackctl` against a scripted daemon.
 
 mod cluster;
+mod drain;
 mod found;
 mod join;
 mod recover;

@@ -17,6 +17,8 @@ const HELD_UP: &str = "a repair or reconfiguration is blocked";
 pub(crate) enum Goal {
     /// The node with this ID and name holds no replicas.
     Empty(NodeId, String),
+    /// All of these goals, each of which is [`Self::Empty`].
+    All(Vec<Self>),
     /// Every partition has this many replicas.
     Degree(u32),
     /// Replicas and leaders are balanced.
@@ -53,6 +55,13 @@ impl Goal {
     pub(crate) fn left(&self, view: &View, plans: &Plans) -> Option<Left> {
         let (steps, what) = match self {
             Self::Empty(node, name) => empty(view, plans, *node, name, self.is_in_force(view)),
+            Self::All(goals) => {
+                let each = Vec::from_iter(goals.iter().filter_map(|goal| goal.left(view, plans)));
+                (
+                    each.iter().map(|left| left.steps).sum(),
+                    each.into_iter().flat_map(|left| left.what).collect(),
+                )
+            }
             Self::Degree(degree) => even(view, plans, *degree),
             Self::Balanced => level(view, plans),
             Self::Split(group, slots) => divided(view, *group, *slots),
@@ -71,7 +80,7 @@ impl Goal {
 
     /// Whether the goal is a placement of replicas, which a later view change of a group can undo.
     pub(crate) const fn is_placement(&self) -> bool {
-        matches!(self, Self::Empty(..) | Self::Degree(_))
+        matches!(self, Self::Empty(..) | Self::All(_) | Self::Degree(_))
     }
 
     /// Whether the status shows the request as recorded in the directory.
@@ -81,6 +90,7 @@ impl Goal {
                 let state = view.row(*node).and_then(|row| row.state);
                 !matches!(state, Some(NodeState::Up | NodeState::Joining))
             }
+            Self::All(goals) => goals.iter().all(|goal| goal.is_in_force(view)),
             Self::Degree(degree) => view.base.degree == *degree,
             Self::Balanced | Self::Split(..) | Self::NoPlans | Self::Restart | Self::RestartHost(_) => true,
         }
@@ -97,6 +107,7 @@ impl Goal {
     pub(crate) fn reached(&self) -> String {
         match self {
             Self::Empty(_, name) => format!("{name} has no replicas left"),
+            Self::All(goals) => Vec::from_iter(goals.iter().map(Self::reached)).join("; "),
             Self::Degree(degree) => format!("every partition has {}", count(u64::from(*degree), "replica")),
             Self::Balanced => "replicas and leaders are balanced".to_owned(),
             Self::Split(group, _) => format!("{} is split", group_name(*group)),
@@ -109,9 +120,13 @@ impl Goal {
     }
 
     /// The message for a request that was cancelled or superseded.
-    pub(crate) fn revoked(&self) -> String {
+    pub(crate) fn revoked(&self, view: &View) -> String {
         match self {
             Self::Empty(_, name) => format!("the drain of {name} was cancelled"),
+            Self::All(goals) => {
+                let revoked = goals.iter().filter(|goal| !goal.is_in_force(view));
+                Vec::from_iter(revoked.map(|goal| goal.revoked(view))).join("; ")
+            }
             Self::Split(group, _) => format!(
                 "{} was not split: the plan was aborted. Run `haystackctl split {group}` to retry",
                 group_name(*group)
@@ -154,7 +169,9 @@ fn even(view: &View, plans: &Plans, degree: u32) -> (usize, Vec<String>) {
         .fold((0, 0), |sum, steps| (sum.0 + 1, sum.1 + steps));
     // A plan of an earlier replication factor may still be decided. The directory's size does not follow the factor.
     let open = plans.plans.iter().map(|status| &status.plan);
-    let contrary = open.filter(|plan| plan.group != GroupId::DIRECTORY && plan.replicas.len() != degree as usize).count();
+    let contrary = open
+        .filter(|plan| plan.group != GroupId::DIRECTORY && plan.replicas.len() != degree as usize)
+        .count();
     if steps == 0 && contrary > 0 {
         let plans = count(contrary as u64, "open plan");
         return (contrary, vec![format!("{plans} would change the number of replicas again")]);

@@ -58,7 +58,8 @@ fn the_replication_goal_is_not_reached_while_a_plan_of_an_earlier_factor_is_open
     let shrinking = plans([plan(1, 1, &[1], Purpose::Degree), plan(2, 2, &[2], Purpose::Degree)]);
     let told = left(&Goal::Degree(3), &view, &shrinking);
     assert_eq!(told, (2, "2 open plans would change the number of replicas again".into()));
-    let harmless = plans([plan(1, 1, &[1, 2, 4], Purpose::Balance), plan(2, 0, &[1, 2, 3, 4], Purpose::Degree)]);
+    let harmless =
+        plans([plan(1, 1, &[1, 2, 4], Purpose::Balance), plan(2, 0, &[1, 2, 3, 4], Purpose::Degree)]);
     assert_eq!(Goal::Degree(3).left(&view, &harmless), None);
 }
 
@@ -212,6 +213,21 @@ fn a_stale_map_neither_completes_nor_cancels_a_wait() {
     let mut kept = status_of(1);
     kept.epoch = Epoch(6);
     assert_eq!(see(kept), Seen::Revoked("the drain of n3 was cancelled".to_owned()));
+}
+
+#[test]
+fn the_wait_for_several_drains_covers_all_nodes_and_names_the_cancelled_one() {
+    let goal = Goal::All([2, 3].map(|number| Goal::Empty(node(number), format!("n{number}"))).to_vec());
+    let mut both = draining(5);
+    both.nodes[1].state = Some(NodeState::Draining);
+    both.groups[1].replicas.pop();
+    let view = view_of([both]);
+    let told = left(&goal, &view, &Plans::default());
+    assert_eq!(told, (5, "n2 still has 3 replicas; n3 still has 2 replicas".into()));
+    let mut watch = Watch::default();
+    assert_matches!(watch.judge(&goal, &view, Plans::default()), Seen::Left(..));
+    let seen = watch.judge(&goal, &view_of([draining(6)]), Plans::default());
+    assert_eq!(seen, Seen::Revoked("the drain of n2 was cancelled".to_owned()));
 }
 
 #[test]

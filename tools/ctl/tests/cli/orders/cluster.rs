@@ -33,6 +33,8 @@ pub(crate) struct Cluster {
     pub(crate) recovered: Vec<(GroupId, HistoryId)>,
     /// If set, every change is refused with this reason.
     pub(crate) refuses: Option<String>,
+    /// Single requests that are refused, each as a dry run or as a real one.
+    pub(crate) refused: Vec<AdminRequest>,
     /// Whether every change is answered with an unknown outcome.
     pub(crate) is_unsure: bool,
     /// Whether the coordinator is unreachable, so that only status requests are answered.
@@ -84,6 +86,7 @@ impl Cluster {
             orders: Vec::new(),
             recovered: Vec::new(),
             refuses: None,
+            refused: Vec::new(),
             is_unsure: false,
             is_headless: false,
             is_hasty: false,
@@ -124,7 +127,11 @@ impl Cluster {
             }
         };
         match order {
-            Order::Drain { node: old } => self.plans_of(Purpose::Drain, swap(*old, node(4))),
+            Order::Drain { node: old } => {
+                let fit = self.status.nodes[3..].iter().filter(|row| row.state == Some(NodeState::Up));
+                let spare = fit.filter_map(|row| row.node).find(|new| new != old);
+                spare.map(|new| self.plans_of(Purpose::Drain, swap(*old, new))).unwrap_or_default()
+            }
             Order::Remove { node: old, .. } => self.plans_of(Purpose::Repair, swap(*old, node(4))),
             Order::Replace { old, new } => self.plans_of(Purpose::Replace, swap(*old, *new)),
             Order::Degree { degree } => self.plans_of(Purpose::Degree, |_| four[..*degree as usize].to_vec()),
@@ -238,6 +245,7 @@ impl Cluster {
             _ => {}
         }
         let reply = match request {
+            _ if self.refused.contains(request) => AdminReply::Refused("not this one".to_owned()),
             AdminRequest::Order { .. } if self.refuses.is_some() => {
                 AdminReply::Refused(self.refuses.clone().unwrap())
             }
