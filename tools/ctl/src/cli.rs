@@ -231,6 +231,9 @@ pub(crate) struct Status {
     /// Also show what needs no attention: every node and partition, memory, Redis ports, caches and settings
     #[structopt(long, visible_alias = "groups")]
     pub(crate) verbose: bool,
+    /// Show the round-trip time and packet loss between all nodes instead. Waits 3 s for each node, or for --timeout
+    #[structopt(long, conflicts_with = "verbose")]
+    pub(crate) links: bool,
 }
 
 /// Arguments of `top`.

@@ -15,6 +15,7 @@ mod get;
 mod init;
 mod key;
 mod kubernetes;
+mod links;
 mod locate;
 mod lock;
 mod members;
@@ -76,6 +77,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Watch(asked) => watch::watch(asked, context),
         Command::Lock(asked) => lock::lock(asked, context),
         Command::Register(asked) => register::register(asked, context),
+        Command::Status(asked) if asked.links => links::links(context),
         Command::Status(asked) => status::status(asked, context),
         Command::Top(asked) => top::top(asked, context),
         Command::Members => members::members(context),

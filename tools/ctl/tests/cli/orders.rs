@@ -4,6 +4,7 @@ mod cluster;
 mod drain;
 mod found;
 mod join;
+mod links;
 mod recover;
 
 use std::io::{BufRead as _, BufReader, Read as _};

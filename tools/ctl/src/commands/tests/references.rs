@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 
 use super::schema;
 use crate::commands::{
-    addresses, backup, bug_report, cache, coordinator, found, get, init, key, locate, members, orders,
+    addresses, backup, bug_report, cache, coordinator, found, get, init, key, links, locate, members, orders,
     partitions, plans, prefix, recover, restore, rolling, top, txn, upgrade, user, verify, watch, write,
 };
 use crate::failure::FailureJson;
@@ -75,6 +75,7 @@ fn outputs() -> Vec<Output> {
         output::<haystack_copy::migrate::MigrationJson>("export, import"),
         // Inspection
         output::<haystack_status::show::StatusJson>("status, wait").note("If no node responds, `status` prints only `health`, `problems` and the `error` of a failure."),
+        output::<links::LinksJson>("status --links"),
         output::<haystack_status::events::EventJson>("events").note(
             "The command prints one object for each event. `alive`: a node joined or returned. `suspect` and `restore`: \
              the failure detector lost or regained a peer. `dead` and `left`: gossip declared a node dead, or it exited. \
