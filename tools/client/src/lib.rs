@@ -44,8 +44,8 @@
 //! haystack-client = { path = "../stormy-haystack/tools/client" }
 //! ```
 //!
-//! One reachable address is enough to connect. For a cluster with a key, read the key file with `KeyRing::from_file_text`,
-//! and pass the result to `Options::keys`. Every interface follows leader changes and retries until its timeout, which is
+//! One reachable address is enough to connect. For a cluster with a key, pass the key file to [`Options::key_file`], which
+//! also follows a rotation. Every interface follows leader changes and retries until its timeout, which is
 //! 5 s by default. docs/concepts/consistency.md states the guarantees, and docs/reference/limits.md the limits.
 //!
 //! Calling a write again is a new write, so repeat one only if its error `is_definite`. `Connection` returns `Error`. The
@@ -91,6 +91,7 @@ mod blocking;
 pub mod core;
 mod event_loop;
 mod handle;
+mod key_file;
 mod options;
 mod platform;
 mod send_errors;

@@ -1,5 +1,6 @@
 //! Connection options.
 
+use std::path::Path;
 use std::time::Duration;
 
 use haystack_client_core::Error;
@@ -9,6 +10,7 @@ use haystack_wire::keys::KeyRing;
 use crate::core::{Config, Limits, Timeouts};
 use crate::event_loop::keys::KeySource;
 use crate::event_loop::names::{self, Lookup, Names};
+use crate::key_file;
 use crate::send_errors::SendErrors;
 
 /// The default timeout of a call, several times as long as a leader change.
@@ -61,11 +63,25 @@ impl Options {
         self
     }
 
-    /// The client's key, from [`KeyRing::from_file_text`].
+    /// Sets a fixed key, from [`KeyRing::from_file_text`]. It replaces an earlier [`key_file`](Self::key_file).
     #[must_use]
     pub fn keys(mut self, keys: KeyRing) -> Self {
         self.keys = keys;
+        self.key_source = None;
         self
+    }
+
+    /// Reads the client's key from a file, and follows a rotation: a connection reads the file again twice a second, and
+    /// changes to a new key once a daemon has accepted it. No operation is lost or repeated.
+    ///
+    /// The connection keeps its key while the file is missing or invalid, or has a key that is wrong or has other rights.
+    /// It reads the file on its I/O thread, so use a local file system.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the file cannot be read now, or holds no valid key.
+    pub fn key_file(self, path: impl AsRef<Path>) -> Result<Self, Error> {
+        let (keys, source) = key_file::open(path.as_ref())?;
+        Ok(self.keys(keys).key_source(Some(source)))
     }
 
     /// Sets where a running connection finds the successors of its [keys](Self::keys), for `haystackctl`.

@@ -4,6 +4,7 @@ use std::assert_matches;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{fs, io};
 
 use bytes::Bytes;
 use haystack_client_core::{Error, Ticket, Wait};
@@ -12,7 +13,7 @@ use haystack_fake::cluster::Cluster;
 use haystack_wire::Instant;
 use haystack_wire::datagram::Levels;
 use haystack_wire::ids::{NetworkId, NodeId};
-use haystack_wire::keys::{KeyRing, new_cluster_key};
+use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
 use haystack_wire::level::Level;
 use haystack_wire::link::{EndpointConfig, FEATURES, Limits};
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
@@ -281,13 +282,53 @@ fn a_daemon_of_an_incompatible_release_is_reported_without_waiting_for_the_timeo
 #[test]
 fn an_encrypted_cluster_accepts_a_client_only_with_a_key() {
     let cluster = KeyRing::from_file_text(&new_cluster_key([5; 32])).unwrap();
-    let rights = haystack_wire::keys::Rights::from_letters("rw").unwrap();
+    let rights = Rights::from_letters("rw").unwrap();
     let client = KeyRing::from_file_text(&cluster.client_key(rights).unwrap()).unwrap();
     let daemon = start_daemon("127.0.0.1:0", cluster);
     let mut connection = Connection::connect(options(&daemon).keys(client)).unwrap();
     connection.put("a", "1").unwrap();
     let refused = Connection::connect(options(&daemon).timeout(Duration::from_millis(200)));
     assert_eq!(refused.err(), Some(Error::Unreachable(Wait::Connection)));
+}
+
+#[test]
+fn a_running_client_follows_its_key_file_to_a_rotated_key() {
+    let [old, new] = [5, 6].map(|byte| KeyRing::from_file_text(&new_cluster_key([byte; 32])).unwrap());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let store_key = |cluster: &KeyRing| fs::write(&file, cluster.client_key(Rights::ALL).unwrap()).unwrap();
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let node = NodeId([1; 16]);
+    let cluster = Cluster::new(1, 4, &[(node, socket.local_addr().unwrap())]);
+    let store = Arc::new(Mutex::new(Store { cluster, is_silent: false }));
+    let start = |keys| {
+        let network = NetworkId::of_cluster("test");
+        let config = EndpointConfig { keys, network, ..haystack_fake::config(node) };
+        Daemon::start(socket.try_clone().unwrap(), config, Arc::clone(&store))
+    };
+
+    store_key(&old);
+    let daemon = start(old);
+    let options = options(&daemon).timeout(Duration::from_secs(600)).key_file(&file).unwrap();
+    let mut connection = Connection::connect(options.clone()).unwrap();
+    let client = crate::BlockingClient::connect(options).unwrap();
+    let version = connection.put("a", "1").unwrap();
+
+    store_key(&new);
+    drop(daemon);
+    let _daemon = start(new);
+    assert_eq!(client.get("a").unwrap().unwrap().version, version);
+    assert!(connection.put("a", "2").unwrap() > version);
+}
+
+#[test]
+fn the_error_of_a_missing_or_invalid_key_file_names_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("app.key");
+    let error = || Options::new(["127.0.0.1"]).key_file(&path).unwrap_err();
+    assert_matches!(error(), Error::Io { kind: io::ErrorKind::NotFound, .. });
+    fs::write(&path, "# No key.\n").unwrap();
+    let said = error().to_string();
+    assert!(said.contains("app.key: the key file contains no key"), "{said}");
 }
 
 #[test]

@@ -25,7 +25,7 @@ const TRIAL_PERIOD: Duration = Duration::from_millis(20);
 /// A trial starts over after this long, since the daemons may have moved.
 const TRIAL_DURATION: Duration = Duration::from_secs(5);
 
-/// Reads the keys that a connection should use now, for `haystackctl`.
+/// Reads the keys that a connection should use now.
 #[derive(Clone)]
 pub struct KeySource(Arc<dyn Fn() -> Option<KeyRing> + Send + Sync + RefUnwindSafe>);
 
