@@ -198,7 +198,7 @@ pub enum Usage {
 pub enum Wait {
     /// Nothing: the deadline had already passed.
     Nothing,
-    /// A connection to any node.
+    /// A connection to any node. A daemon also stays silent if the client's key or cluster name is wrong.
     Connection,
     /// The partition map. The cluster may not be bootstrapped yet.
     Map,
@@ -228,7 +228,10 @@ impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nothing => f.write_str("the operation to start (the deadline had already passed)"),
-            Self::Connection => f.write_str("a daemon to answer"),
+            Self::Connection => f.write_str(
+                "a daemon to answer (check the addresses, the cluster name and the key: daemons ignore a client whose \
+                 key is missing, wrong, revoked or from before a rotation)",
+            ),
             Self::Map => f.write_str("the partition map (is the cluster bootstrapped?)"),
             Self::Session(group) => write!(f, "a client session of partition {group}"),
             Self::Window(group) => write!(f, "earlier operations on partition {group}"),
@@ -328,6 +331,8 @@ mod tests {
         );
         let full = Error::Refused(Refusal::Full).to_string();
         assert!(full.contains("cached replies") && full.contains("delete keys"), "{full}");
+        let silence = Error::Unreachable(Wait::Connection).to_string();
+        assert!(silence.contains("whose key is missing, wrong"), "{silence}");
         assert!(Error::Unreachable(Wait::Map).to_string().contains("is the cluster bootstrapped?"));
         assert!(
             Error::from(Usage::KeyTooLong { bytes: 9, limit: 8 }).to_string().contains("the maximum is 8")
