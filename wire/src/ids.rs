@@ -2,6 +2,7 @@
 
 use core::fmt;
 use core::ops::{Add, AddAssign, Sub};
+use core::str::FromStr;
 
 pub use haystack_base::ids::{
     Boot, ClusterId, ConnectionId, DEFAULT_CLUSTER_NAME, LinkEnd, NetworkId, NodeId,
@@ -105,6 +106,8 @@ pub struct SessionId {
 }
 
 /// The version of a key: the position of the write that made it. Versions of one key only grow.
+///
+/// It is printed and parsed as `GROUP.INDEX`, such as `3.1207`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
     /// The group that applied the write.
@@ -116,5 +119,46 @@ pub struct Version {
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.group, self.index)
+    }
+}
+
+impl FromStr for Version {
+    type Err = InvalidVersion;
+
+    fn from_str(text: &str) -> Result<Self, InvalidVersion> {
+        let version = text.split_once('.').and_then(|(group, index)| {
+            Some(Self { group: GroupId(group.parse().ok()?), index: LogIndex(index.parse().ok()?) })
+        });
+        version.ok_or_else(|| InvalidVersion(text.to_owned()))
+    }
+}
+
+/// The error of parsing a text that is not a [`Version`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct InvalidVersion(String);
+
+impl fmt::Display for InvalidVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "invalid version `{}`: versions look like `3.1207`", self.0)
+    }
+}
+
+impl core::error::Error for InvalidVersion {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_parses_from_the_text_that_it_prints() {
+        for (group, index) in [(0, 0), (3, 1207), (u32::MAX, u64::MAX)] {
+            let version = Version { group: GroupId(group), index: LogIndex(index) };
+            assert_eq!(version.to_string().parse(), Ok(version));
+        }
+        for text in ["", "7", "3.", ".7", "3.1.2", "-1.2", "3.x", " 3.1", "4294967296.1"] {
+            let error = text.parse::<Version>().unwrap_err().to_string();
+            assert_eq!(error, format!("invalid version `{text}`: versions look like `3.1207`"));
+        }
     }
 }

@@ -116,7 +116,7 @@ pub use haystack_client_core::{
 pub use haystack_wire::address::DEFAULT_PORT;
 pub use haystack_wire::grant::Denial;
 pub use haystack_wire::ids::{
-    ClusterId, DEFAULT_CLUSTER_NAME, GroupId, LogIndex, NodeId, SessionId, Version,
+    ClusterId, DEFAULT_CLUSTER_NAME, GroupId, InvalidVersion, LogIndex, NodeId, SessionId, Version,
 };
 pub use haystack_wire::keys::{KeyError, KeyRing};
 pub use haystack_wire::message::admin::{

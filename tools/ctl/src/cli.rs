@@ -26,7 +26,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use haystack_client::{GroupId, LogIndex, Version};
+use haystack_client::{InvalidVersion, Version};
 use haystack_input::args::{self, Checked, DASH_HINT};
 use haystack_input::completions;
 use haystack_input::near::did_you_mean;
@@ -606,10 +606,7 @@ fn rows(text: &str) -> Result<usize, String> {
 }
 
 pub(crate) fn version(text: &str) -> Result<Version, String> {
-    let parts = text.split_once('.').and_then(|(group, index)| {
-        Some(Version { group: GroupId(group.parse().ok()?), index: LogIndex(index.parse().ok()?) })
-    });
-    parts.ok_or_else(|| format!("invalid version `{text}`: versions look like `3.1207`"))
+    text.parse().map_err(|error: InvalidVersion| error.to_string())
 }
 
 fn rights(text: &str) -> Result<Rights, String> {

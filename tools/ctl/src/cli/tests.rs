@@ -1,5 +1,7 @@
 use std::assert_matches;
 
+use haystack_client::{GroupId, LogIndex};
+
 use super::*;
 use crate::failure::Exit;
 
