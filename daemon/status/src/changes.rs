@@ -30,9 +30,13 @@ pub(crate) fn lines(view: &View) -> Vec<String> {
     lines
 }
 
+pub(crate) fn are_repairs_paused(view: &View) -> bool {
+    counter(&view.base, "cluster.repairs_paused") == Some(1)
+}
+
 /// A pause that is forgotten after maintenance would otherwise show only once a node has failed.
 pub(crate) fn warning(view: &View) -> Option<String> {
-    (counter(&view.base, "cluster.repairs_paused") == Some(1)).then(|| {
+    are_repairs_paused(view).then(|| {
         "repairs are paused, so the replicas of a failed node are not rebuilt. After the maintenance, run `haystackctl \
          config set pause_repairs no`"
             .to_owned()

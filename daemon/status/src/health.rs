@@ -18,7 +18,7 @@ use crate::roster::{Row, rows};
 use crate::service::{Service, Voters, spare_replicas};
 use crate::text::count;
 use crate::view::{View, awaits_restore, founding, group_name, is_fenced, is_restoring, no_cluster, who};
-use crate::{backup, findings, memory, promotion, storage};
+use crate::{backup, changes, findings, memory, promotion, remedies, storage};
 
 /// The maximum number of ranges of partition numbers that a message lists. A longer list is abbreviated.
 const RUNS_MAX: usize = 6;
@@ -203,14 +203,20 @@ pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
             Some(format!("{} is joining", who(node)))
         }
         None => None,
-        Some(_) if !node.up && has_successor(node) => Some(format!(
-            "{} has restarted without its data: wait for the repair, or force it with \
+        Some(_) if !node.up && has_successor(node) && changes::are_repairs_paused(view) => Some(format!(
+            "{} has restarted without its data, and repairs are paused: resume them, or force this one with \
              `haystackctl remove {}`, which removes only the old identity",
             who(node),
             node.name
         )),
+        Some(_) if !node.up && has_successor(node) => {
+            Some(format!("{} has restarted without its data: wait for the repair", who(node)))
+        }
         Some(_) if promotion::is_superseded(view, node) => of_node(view, node),
         Some(_) if !node.up && !view.has_other_key(node) => of_node(view, node).map(|said| {
+            if remedies::awaits_repair(view, node) {
+                return format!("{said}: start it, or wait for the repair of its replicas");
+            }
             let name = node.node.map_or_else(|| node.addr.to_string(), |id| view.name_of(id));
             format!("{said}: start it, or run `haystackctl remove {name}` if it is permanently lost")
         }),
@@ -306,8 +312,14 @@ pub(crate) fn of_groups(view: &View) -> Vec<(Health, String)> {
     let is_served = |group: &GroupStatus| has_majority(group) && group.leader.is_some();
     let is_degraded = |group: &GroupStatus| is_served(group) && view.facts(group).is_degraded();
     let is_last = |group: &GroupStatus| view.facts(group).is_last_majority();
+    let is_unexplained = |group: &GroupStatus| {
+        !has_majority(group) && !awaits_start(group) && !storage::awaits_restore(view, group)
+    };
     tell(Health::Unavailable, "no majority of replicas; unavailable, see `haystackctl recover`", &|group| {
-        !has_majority(group) && !storage::awaits_start(view, group) && !storage::awaits_restore(view, group)
+        is_unexplained(group) && !storage::has_intact_majority(view, group)
+    });
+    tell(Health::Unavailable, "no majority of replicas; unavailable until enough of them answer", &|group| {
+        is_unexplained(group) && storage::has_intact_majority(view, group)
     });
     tell(Health::Unavailable, "being prepared for the restore", &|group| {
         !has_majority(group) && storage::awaits_restore(view, group)

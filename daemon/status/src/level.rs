@@ -69,11 +69,11 @@ fn raisable(view: &View, levels: Levels) -> Option<Level> {
     (all_known && !levels.current.includes(levels.common)).then_some(levels.common)
 }
 
-/// Whether the cluster will raise its level without an operator.
+/// Whether the cluster will raise its level to the highest common one without an operator.
 fn rises_by_itself(view: &View, levels: Levels) -> bool {
     let settings = view.details.get(&view.base.node).and_then(|details| details.settings.as_ref());
     let is_held = settings.into_iter().flatten().any(|(name, value)| name == AUTO_FINALIZE && *value == 0);
-    levels.current.is_served() && !is_held
+    !levels.current.may_hide_keys() && !is_held
 }
 
 /// Whether some member supports a higher level than the one in force.
@@ -86,10 +86,15 @@ pub(crate) fn is_upgrading(view: &View) -> bool {
 pub(crate) fn line(view: &View) -> Option<String> {
     let levels = (!view.groups.is_empty()).then(|| Levels::of(view))?;
     let advice = match raisable(view, levels) {
+        // The obstacle says how the level rises, which `auto_finalize` cannot prevent.
+        Some(_) if obstacle(view).is_some() => String::new(),
         Some(level) if rises_by_itself(view, levels) => format!(
-            "; all nodes support {level}, and raise it within 24 hours. `haystackctl upgrade finalize` does that now"
+            "; all nodes support {level}, and raise it within 24 hours. To keep a rollback possible for longer, run \
+             `haystackctl config set auto_finalize no`"
         ),
-        Some(level) => format!("; all nodes support {level}: run `haystackctl upgrade finalize`"),
+        Some(level) => format!(
+            "; all nodes support {level}. Once you need no rollback, run `haystackctl upgrade finalize`"
+        ),
         None if is_upgrading(view) => {
             let lags = |row: &&NodeStatus| {
                 view.condition(row.node).is_none_or(|it| !it.supported.includes(levels.newest))

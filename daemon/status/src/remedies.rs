@@ -1,15 +1,33 @@
 //! Remedies for the problems whose messages do not include one.
+//!
+//! One rule holds for all advice in this crate: it names a step that cannot be undone, such as `remove`, `recover` or
+//! `upgrade finalize`, only if the cluster will not reach the same result by itself.
 
-use haystack_wire::message::admin::NodeStatus;
+#[cfg(test)]
+mod tests;
+
+use haystack_wire::message::admin::{GroupStatus, NodeStatus};
 use haystack_wire::message::directory::{NodeState, Standing};
 
 use crate::facts::Facts;
 use crate::roster::Row;
 use crate::view::View;
-use crate::{findings, promotion};
+use crate::{changes, findings, promotion};
 
 /// The maximum number of node names listed in a remedy.
 const NAMES_MAX: usize = 5;
+
+/// Whether the cluster will rebuild replicas of a silent node without an operator. Afterwards only `remove` can end the
+/// complaint about a node that is permanently lost.
+pub(crate) fn awaits_repair(view: &View, silent: &NodeStatus) -> bool {
+    let holds =
+        |group: &GroupStatus, row: &NodeStatus| group.replicas.iter().any(|it| Some(it.node) == row.node);
+    let is_usable =
+        |row: &&NodeStatus| row.up && matches!(row.state, Some(NodeState::Up | NodeState::Joining));
+    let has_spare = |group: &GroupStatus| view.nodes.iter().filter(is_usable).any(|row| !holds(group, row));
+    !changes::are_repairs_paused(view)
+        && view.groups.iter().any(|group| holds(group, silent) && has_spare(group))
+}
 
 pub(crate) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
     let mut remedies = Vec::new();
@@ -50,6 +68,12 @@ pub(crate) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
         if any(|_, facts| !facts.has_majority()) {
             remedies
                 .push("If they cannot return in time, or their data is lost, `haystackctl recover` shows what is left.".to_owned());
+        } else if down.iter().chain(&superseded).all(|node| awaits_repair(view, node)) {
+            remedies.push(
+                "The replicas of a node that stays down are rebuilt on other nodes automatically. `haystackctl plans` \
+                 shows when."
+                    .to_owned(),
+            );
         } else {
             remedies.push(
                 "If a node is permanently lost, run `haystackctl remove NODE`. Its replicas are rebuilt on other nodes; add \

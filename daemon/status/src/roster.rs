@@ -37,8 +37,8 @@ impl Row<'_> {
             };
             if let Some(NodeStatus { addr, .. }) = self.others.iter().find(holds_name) {
                 return Some(format!(
-                    "is standby because the unreachable node at {addr} has its name. If this daemon does not replace \
-                     it within a minute, start that node, or run `haystackctl remove {addr}`"
+                    "is standby because the unreachable node at {addr} has its name. Unless that node returns, this \
+                     daemon replaces it, at the latest after `repair_after`"
                 ));
             }
             return Some("was restarted and is standby until a coordinator admits it".to_owned());

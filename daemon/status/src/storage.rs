@@ -146,6 +146,17 @@ pub(crate) fn awaits_start(view: &View, group: &GroupStatus) -> bool {
     stopped > 0 && facts.reporting + stopped >= facts.majority
 }
 
+/// Whether nothing suggests that a majority of a group's replicas is lost. A replica counts if it reports, if its durable
+/// node is only stopped, or if its node runs and was too slow to report.
+pub(crate) fn has_intact_majority(view: &View, group: &GroupStatus) -> bool {
+    let is_slow = |node| view.row(node).is_some_and(|row| row.up && !row.reported);
+    let intact = group
+        .replicas
+        .iter()
+        .filter(|it| it.report.is_some() || can_return(view, it.node) || is_slow(it.node));
+    intact.count() >= view.facts(group).majority
+}
+
 /// Whether a restore explains why a partition lacks replicas. A restore recreates each partition on one node, and then
 /// replicates it.
 pub(crate) fn awaits_restore(view: &View, group: &GroupStatus) -> bool {

@@ -122,7 +122,7 @@ fn cluster_is_not_ready_until_a_restarted_initial_member_has_its_replicas_back()
 }
 
 #[test]
-fn status_suggests_removing_a_stopped_node_whose_name_a_standby_needs() {
+fn a_standby_that_needs_the_name_of_a_stopped_node_gets_it_without_a_removal() {
     let mut status = status_of(1);
     let node = Some(haystack_wire::ids::NodeId::new([9; 16], true));
     let addr = "127.0.0.9:7400".parse().unwrap();
@@ -137,10 +137,8 @@ fn status_suggests_removing_a_stopped_node_whose_name_a_standby_needs() {
     });
     status.nodes[2].standing = Some(Standing::Standby);
     let problems = judged([status]).problems;
-    assert!(
-        problems.iter().any(|problem| problem.contains("`haystackctl remove 127.0.0.9:7400`")),
-        "{problems:?}"
-    );
+    let said = problems.concat();
+    assert!(said.contains("at 127.0.0.9:7400 has its name") && !said.contains("remove"), "{said}");
 }
 
 #[test]
@@ -165,7 +163,7 @@ fn cluster_is_unavailable_if_a_partition_lacks_a_leader_or_a_majority() {
     let report = judged([status]);
     assert_eq!(
         report.problems,
-        ["partition 2: no majority of replicas; unavailable, see `haystackctl recover`"]
+        ["partition 2: no majority of replicas; unavailable until enough of them answer"]
     );
     assert_eq!(report.health, Health::Unavailable);
 }

@@ -164,24 +164,21 @@ fn a_node_below_the_feature_level_is_named_with_the_remedy() {
 }
 
 #[test]
-fn upgrade_finalize_is_suggested_only_if_all_nodes_report_support_for_a_higher_level() {
+fn a_higher_level_is_offered_only_if_all_nodes_report_support_for_it() {
     let old = Condition::healthy(Level::OLDEST);
     let next = Level::new(Level::OLDEST.number() + 1);
     let new = Condition::healthy(next);
     let [oldest, latest] = [Level::OLDEST, next].map(|level| level.number().into());
-    let suggests = |view: View| {
+    let offers = |view: View| {
         let field = &to_value(&show::json(&view, &judge(&view)))["feature_level"];
-        assert_eq!(
-            field["can_raise_to"] == latest,
-            text_of(&view).contains("`haystackctl upgrade finalize`")
-        );
+        assert_eq!(field["can_raise_to"] == latest, text_of(&view).contains("; all nodes support"));
         !field["can_raise_to"].is_null()
     };
-    assert!(suggests(with(oldest, &[new, new, new])));
-    assert!(!suggests(with(latest, &[new, new, new])));
-    assert!(!suggests(with(oldest, &[new, old, new])));
-    assert!(!suggests(with(oldest, &[new, new])));
-    assert!(!suggests(view_of([status_of(1)])));
+    assert!(offers(with(oldest, &[new, new, new])));
+    assert!(!offers(with(latest, &[new, new, new])));
+    assert!(!offers(with(oldest, &[new, old, new])));
+    assert!(!offers(with(oldest, &[new, new])));
+    assert!(!offers(view_of([status_of(1)])));
 }
 
 #[test]
@@ -216,10 +213,10 @@ fn a_restore_is_not_mistaken_for_a_lost_majority() {
     };
     let problems = |status| judge(&restoring(status)).problems;
     assert_eq!(problems(status_of(1)), ["partition 1: being prepared for the restore", RESTORING]);
+    assert!(problems(without(without(status_of(1), 2), 3))[0].ends_with("see `haystackctl recover`"));
     let mut status = status_of(1);
-    status.nodes[1..].iter_mut().for_each(|row| row.up = false);
-    assert!(problems(status)[0].ends_with("see `haystackctl recover`"));
-    let mut view = restoring(status_of(1));
+    status.groups[1].replicas[1..].iter_mut().for_each(|replica| replica.report = None);
+    let mut view = restoring(status);
     about(&mut view, 2).condition = Some(Condition { vacant: 1, ..Condition::healthy(Level::OLDEST) });
     assert!(judge(&view).problems[0].ends_with("see `haystackctl recover`"));
 }

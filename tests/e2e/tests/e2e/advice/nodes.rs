@@ -75,7 +75,13 @@ fn a_node_whose_address_another_has_taken_is_missed_until_it_is_removed() {
     let problem = reported(&cluster, "does not answer; n4 now runs at its address, without its data");
     assert!(problem.starts_with("n3 "), "{problem}");
 
-    follow(&cluster, &text(&cluster.ctl(&["status", "--timeout", "60"]).stdout), "remove", &["n3"]);
+    // The repair needs no removal, so `status` advises one only afterwards.
+    cluster.order(&["config", "set", "repair_after", "3s"]);
+    let status = poll("the advice to remove n3", || {
+        Some(text(&cluster.ctl(&["status", "--timeout", "60"]).stdout))
+            .filter(|it| it.contains("remove NODE"))
+    });
+    follow(&cluster, &status, "remove", &["n3"]);
     until_cured(&cluster, "n3");
 }
 

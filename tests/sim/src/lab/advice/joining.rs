@@ -1,12 +1,12 @@
 //! Daemons that are not members yet.
 
+use std::time::Duration;
+
 use haystack_core::mutation::Mutations;
 use haystack_wire::message::directory::Standing;
-use haystack_wire::message::plan::Order;
 
 use super::{Operator, in_memory, quiet, with_joiner};
 use crate::cluster::Cluster;
-use crate::lab::submit_order;
 use crate::scenario::shape::Provisioning;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
 
@@ -154,9 +154,10 @@ fn a_second_daemon_of_one_name_is_reported_until_it_stops() {
 
 #[test]
 #[ignore = "tests/run long"]
-fn a_daemon_with_the_name_of_a_lost_node_joins_once_that_is_removed() {
-    let mut operator = Operator::of(with_joiner(quiet(3), Provisioning::UsedName(1)));
-    let node = operator.sim.world.id_at(1).unwrap();
+fn a_daemon_with_the_name_of_a_lost_node_joins_after_the_repair_delay() {
+    let mut scenario = with_joiner(quiet(3), Provisioning::UsedName(1));
+    scenario.shape.repair_after = Duration::from_secs(30);
+    let mut operator = Operator::of(scenario);
     let lost = operator.sim.world.hosts[1].home;
     // A daemon that has run beside the node does not count as its replacement.
     operator.start(3);
@@ -165,11 +166,10 @@ fn a_daemon_with_the_name_of_a_lost_node_joins_once_that_is_removed() {
     operator.sim.pass(15 * SECONDS).unwrap();
     operator.reads(&[
         &format!("is standby because the unreachable node at {lost} has its name"),
-        &format!("`haystackctl remove {lost}`"),
+        "this daemon replaces it, at the latest after `repair_after`",
     ]);
     assert_eq!(standing(&operator, 3), Standing::Standby);
 
-    submit_order(&mut operator.sim, &Order::Remove { node, accept_data_loss: false }).unwrap();
     operator.sees_health();
     assert_eq!(standing(&operator, 3), Standing::Member);
 }
