@@ -53,8 +53,35 @@ impl<'a> State<'a> {
         (self.verdict.good_ms > 0).then(|| self.since(self.verdict.good_ms))
     }
 
-    fn is_overdue(&self) -> bool {
+    /// Whether the cluster lacks a backup that it should have, because that is overdue or was lost.
+    fn is_missing(&self) -> bool {
         (1..=self.now).contains(&self.verdict.overdue_ms)
+    }
+
+    /// The latest backup, if it would count but is no longer available, and its successor is not late yet.
+    fn lost(&self) -> Option<&Record> {
+        let newest = self.newer().filter(|_| !self.verdict.requires_copy)?;
+        (self.now < self.verdict.schedule?.period(newest.began_ms).next_overdue_ms()).then_some(newest)
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.is_missing() && self.lost().is_none()
+    }
+
+    /// The latest backup, unless it is the last good one.
+    fn newer(&self) -> Option<&Record> {
+        self.ledger.records.first().filter(|it| it.began_ms > self.verdict.good_ms)
+    }
+
+    /// The rest of a sentence that begins with a backup, and says why that does not count.
+    fn flaw(&self, record: &Record) -> String {
+        if self.verdict.requires_copy {
+            format!("on {} was not copied", name(&record.host))
+        } else if record.is_present {
+            format!("is only on {}, which is down or gone", record.host)
+        } else {
+            format!("on {} was deleted", name(&record.host))
+        }
     }
 
     /// The record of the last good backup.
@@ -88,15 +115,24 @@ impl<'a> State<'a> {
         ))
     }
 
-    fn overdue(&self) -> Option<String> {
+    fn problem(&self) -> Option<String> {
+        if !self.is_missing() {
+            return None;
+        }
         let last = self.age().map_or_else(
             || "there is no good one".to_owned(),
             |age| format!("the last good one is {} old", about_time(age)),
         );
-        let cause = match self.ledger.records.first().filter(|it| it.began_ms > self.verdict.good_ms) {
-            Some(newest) if self.verdict.requires_copy => format!("A newer one on {} was not copied. ", name(&newest.host)),
-            Some(newest) if newest.is_present => format!("A newer one is only on {}, which is down or gone. ", newest.host),
-            Some(newest) => format!("A newer one on {} was deleted. ", name(&newest.host)),
+        if let Some(lost) = self.lost() {
+            return Some(format!(
+                "the backup from {} ago {}, and {last}. To take another now, run `haystackctl backup --scheduled --force \
+                 /etc/haystack/backup.conf`",
+                about_time(self.since(lost.began_ms)),
+                self.flaw(lost)
+            ));
+        }
+        let cause = match self.newer() {
+            Some(newer) => format!("A newer one {}. ", self.flaw(newer)),
             None if self.verdict.schedule.is_some() && self.ledger.hosts.is_empty() => {
                 "No host has looked for a due one: check `systemctl list-timers haystack-backup.timer`, or turn backups off \
                  with `haystackctl config set backup_every never`. "
@@ -108,12 +144,10 @@ impl<'a> State<'a> {
             }
             None => String::new(),
         };
-        self.is_overdue().then(|| {
-            format!(
-                "the scheduled backup is overdue, and {last}. {cause}See `journalctl --unit haystack-backup` \
-                 on each host, or the log of the CronJob"
-            )
-        })
+        Some(format!(
+            "the scheduled backup is overdue, and {last}. {cause}See `journalctl --unit haystack-backup` on each host, or \
+             the log of the CronJob"
+        ))
     }
 
     /// Why no backup is expected, or when the first one is.
@@ -123,7 +157,7 @@ impl<'a> State<'a> {
             0 if is_off => "backups are off, because the setting `backup_every` is never".to_owned(),
             0 if self.ledger.hosts.is_empty() => "no host has reported a backup schedule".to_owned(),
             0 => "backups are off, because each host's backup.conf has `every = \"never\"`".to_owned(),
-            _ if self.is_overdue() || self.age().is_some() => return None,
+            _ if self.is_missing() || self.age().is_some() => return None,
             at => format!("one is expected within {}", about_time(Duration::from_millis(at - self.now))),
         })
     }
@@ -205,9 +239,9 @@ pub(crate) fn line(view: &View) -> Option<String> {
     Some(format!("last good backup: {age}{place}{omission}{outlook}"))
 }
 
-/// An overdue backup degrades the cluster. It is no reason to delay a restart, which may be the remedy.
+/// An overdue or lost backup degrades the cluster. It is no reason to delay a restart, which may be the remedy.
 pub(crate) fn problem(view: &View) -> Option<String> {
-    State::of(view)?.overdue()
+    State::of(view)?.problem()
 }
 
 pub(crate) fn warnings(view: &View) -> Vec<String> {

@@ -190,7 +190,7 @@ groups:
         for: 20m
         labels: {severity: warning}
         annotations:
-          summary: "The scheduled backup of {{ $labels.job }} has failed or is overdue"
+          summary: "The scheduled backup of {{ $labels.job }} has failed, is overdue or is lost"
           runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackbackupoverdue
       - alert: HaystackRedisRequestsRefused
         expr: increase(haystack_resp_refused_total{limit!="subcommand"}[15m]) > 0

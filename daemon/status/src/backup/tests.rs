@@ -160,3 +160,23 @@ fn the_line_says_when_the_first_backup_is_expected_or_why_none_is() {
     let ledger = Ledger { hosts: vec![never], ..Ledger::default() };
     assert!(unscheduled(Details { ledger, ..Details::default() }).contains("each host's backup.conf"));
 }
+
+#[test]
+fn a_lost_backup_is_a_problem_at_once_but_overdue_only_when_its_successor_is() {
+    let deadline = Schedule::DEFAULT.period(1000).next_overdue_ms();
+    for (is_present, flaw) in [(true, "is only on n3, which is down or gone"), (false, "on n3 was deleted")] {
+        for (now, is_overdue) in [(9000, false), (deadline - 1, false), (deadline, true)] {
+            let mut view = with_backup("/b/5-keys", &[]);
+            view.base.counters = vec![(CLOCK_COUNTER.to_owned(), now)];
+            let details = details(&mut view);
+            details.ledger.records[0].host = "n3".to_owned();
+            details.ledger.records[0].is_present = is_present;
+            let schedule = Some(Schedule::DEFAULT);
+            details.backups = Some(BackupVerdict { schedule, overdue_ms: 1000, ..BackupVerdict::default() });
+            let said = problem(&view).unwrap();
+            assert!(said.contains(flaw) && said.contains("overdue") == is_overdue, "{said}");
+            assert_eq!(to_value(&json(&view))["overdue"], is_overdue);
+            assert_eq!(line(&view).unwrap(), "last good backup: none");
+        }
+    }
+}
