@@ -44,6 +44,17 @@ def test_a_drain_warns_first_and_then_all_outputs_name_the_zone(tmp_path):
         until(lambda: all_name(["a"]), SLOW_POLL)
 
 
+def test_rolling_check_says_that_a_restart_will_refuse_writes(tmp_path):
+    with Cluster(tmp_path, partitions=1) as cluster:
+        run(*cluster.ctl, "config", "set", "min_replicas_for_writes", "3")
+        until(lambda: "writes will be refused" in ctl(cluster, "rolling-check").stderr, SLOW_POLL)
+        done = ctl(cluster, "rolling-check", "--wait")
+        assert done.returncode == 0 and "`min_replicas_for_writes`" in done.stderr, done.stderr
+        assert "safe" not in done.stdout + done.stderr
+        cluster.kill(2)
+        until(lambda: "but writes are refused" in ctl(cluster, "status").stdout, SLOW_POLL)
+
+
 def test_paused_repairs_cause_a_warning_until_they_resume(cluster):
     run(*cluster.ctl, "config", "set", "pause_repairs", "yes")
     until(lambda: "warning: repairs are paused" in ctl(cluster, "status").stdout, SLOW_POLL)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use haystack_wire::address::DEFAULT_PORT;
-use haystack_wire::ids::GroupId;
+use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::{GroupStatus, NodeStatus};
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::DiskState;
@@ -15,7 +15,7 @@ use haystack_wire::unlisted_variant;
 use crate::level::{self, refusal};
 use crate::plans::learners;
 use crate::roster::{Row, rows};
-use crate::service::{Service, Voters, spare_replicas};
+use crate::service::{Service, Voters};
 use crate::text::count;
 use crate::view::{View, awaits_restore, founding, group_name, is_fenced, is_restoring, no_cluster, who};
 use crate::{backup, changes, findings, memory, promotion, remedies, storage};
@@ -234,19 +234,34 @@ pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
 }
 
 /// What can make a restart harmful, although [`before_restart`] allows it: the restart may be the remedy, or the cause may
-/// be permanent.
-pub fn restart_risks(view: &View) -> Vec<String> {
-    let is_tight = |group: &&GroupStatus| {
-        spare_replicas(view, group) == Some(0) && !view.facts(group).is_last_majority()
-    };
-    let tight = names(view.partitions().filter(is_tight));
-    let refusals = tight.map(|names| {
+/// be permanent. Each of `restarts` lists nodes that may stop together.
+pub fn restart_risks(view: &View, restarts: &[Vec<NodeId>]) -> Vec<String> {
+    let mut refusing = Vec::new();
+    let mut endangered = Vec::new();
+    for group in view.partitions() {
+        let voters = Voters::of(view, group);
+        let stopping = |nodes: &[NodeId]| voters.all.iter().filter(|node| nodes.contains(node)).count();
+        let mut relevant = restarts.iter().filter(|nodes| stopping(nodes) > 0);
+        if relevant.clone().any(|nodes| voters.all.len() - stopping(nodes) < voters.writers_needed(view)) {
+            refusing.push(group.group);
+        } else if relevant.any(|nodes| !voters.survives(view, nodes, 0)) {
+            endangered.push(group.group);
+        }
+    }
+    let mut risks = findings::restart_risks(view);
+    risks.extend(names_of(refusing.into_iter()).map(|names| {
         format!(
-            "{names}: writes can be refused while a node restarts, because of `min_replicas_for_writes` or a lack of \
-             disk space"
+            "{names}: writes will be refused during a restart, because fewer replicas remain than \
+             `min_replicas_for_writes` requires. To avoid that, lower it with `haystackctl config set` until the last restart"
         )
-    });
-    findings::restart_risks(view).into_iter().chain(refusals).collect()
+    }));
+    risks.extend(names_of(endangered.into_iter()).map(|names| {
+        format!(
+            "{names}: writes can fail during a restart, because a remaining replica is impaired or lacks disk space. See \
+             `haystackctl status`"
+        )
+    }));
+    risks
 }
 
 /// Whether the directory, and no other group, still lists a removed node as a replica.

@@ -1,5 +1,5 @@
 use haystack_wire::level::Level;
-use haystack_wire::message::admin::Status;
+use haystack_wire::message::admin::{ReplicaStatus, Status};
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::plan::Plans;
 
@@ -8,7 +8,7 @@ use crate::fixtures::{about, node, status_of, view_of, without};
 use crate::health::{Health, before_restart, judge};
 use crate::hosts::tolerated_failures;
 use crate::restart_risks;
-use crate::tests::text_of;
+use crate::tests::{change, text_of};
 
 const DISKS: [DiskState; 4] = [DiskState::Healthy, DiskState::Low, DiskState::Full, DiskState::Stalled];
 
@@ -19,6 +19,10 @@ fn with(mut status: Status, disks: [DiskState; 3], min_replicas: u64) -> View {
         about(&mut view, number).condition = Some(Condition { disk, ..Condition::healthy(Level::OLDEST) });
     }
     view
+}
+
+fn each_node(count: u8) -> Vec<Vec<NodeId>> {
+    (1..=count).map(|number| vec![node(number)]).collect()
 }
 
 fn verdict(view: &View) -> String {
@@ -64,10 +68,30 @@ fn tolerance_and_rolling_check_promise_only_what_holds_after_any_failure() {
 
         let view = with(status_of(1), disks, min_replicas as u64);
         assert_eq!(tolerated_failures(&view), Some(survives.into()), "{disks:?}, {min_replicas}");
-        let is_silent =
-            before_restart(&view, &Plans::default()).is_empty() && restart_risks(&view).is_empty();
+        let is_silent = before_restart(&view, &Plans::default()).is_empty()
+            && restart_risks(&view, &each_node(3)).is_empty();
         assert_eq!(is_silent, survives, "{disks:?}, {min_replicas}");
         assert!(writes(None) == [true; 2] || judge(&view).health == Health::Degraded);
         assert_eq!(text_of(&view).lines().next().unwrap().contains("refused"), writes(None) != [true; 2]);
     }
+}
+
+#[test]
+fn a_restart_that_leaves_too_few_replicas_for_writes_is_announced_with_its_cause() {
+    let mut status = status_of(1);
+    status.degree = 5;
+    for group in &mut status.groups {
+        let report = group.replicas[0].report;
+        group.replicas.extend([4, 5].map(|number| ReplicaStatus { node: node(number), report }));
+        change(group, |report| report.live = 5);
+    }
+    let risks = |min_replicas, restarts: &[Vec<NodeId>]| {
+        restart_risks(&with(status.clone(), [DiskState::Healthy; 3], min_replicas), restarts).concat()
+    };
+    let host_of_two = [vec![node(1), node(2)]];
+    for said in [risks(5, &each_node(5)), risks(4, &host_of_two)] {
+        assert!(said.starts_with("partitions 1, 2: writes will be refused"), "{said}");
+        assert!(said.contains("`min_replicas_for_writes`") && !said.contains("disk"), "{said}");
+    }
+    assert_eq!([risks(4, &each_node(5)), risks(3, &host_of_two), risks(5, &[vec![node(6)]])], ["", "", ""]);
 }
