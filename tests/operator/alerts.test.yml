@@ -227,12 +227,17 @@ tests:
         exp_samples: [{labels: '{alertname="HaystackReloadFailed",job="faulty"}', value: 1}]
   - interval: 1m
     input_series:
-      - {series: 'haystack_resp_certificate_expiry_seconds{job="healthy",instance="a"}', values: '9000000x60'}
+      - {series: 'haystack_resp_certificate_expiry_seconds{job="healthy",instance="a"}', values: '90000x60'}
+      - {series: 'haystack_attention{job="healthy",instance="a",concern="certificate_expiring"}', values: '0x60'}
       - {series: 'haystack_resp_certificate_expiry_seconds{job="faulty",instance="a"}', values: '90000x60'}
+      - {series: 'haystack_attention{job="faulty",instance="a",concern="certificate_expiring"}', values: '1x60'}
+      # The alert lasts when this one expires, at 25 min.
+      - {series: 'haystack_resp_certificate_expiry_seconds{job="faulty",instance="b"}', values: '1470x60'}
+      - {series: 'haystack_attention{job="faulty",instance="b",concern="certificate_expiring"}', values: '1x24 0x35'}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
-        exp_samples: [{labels: '{alertname="HaystackCertificateExpiring",job="faulty"}', value: 1}]
+        exp_samples: [{labels: '{alertname="HaystackCertificateExpiring",job="faulty"}', value: 2}]
   - interval: 1m
     input_series:
       - {series: 'haystack_backup_overdue_seconds{job="healthy",instance="a"}', values: '90000x60'}

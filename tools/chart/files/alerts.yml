@@ -179,11 +179,13 @@ groups:
           summary: "{{ $labels.instance }} could not reload its configuration"
           runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackreloadfailed
       - alert: HaystackCertificateExpiring
-        expr: haystack_resp_certificate_expiry_seconds - time() < 14 * 86400
+        expr: |
+          max without (concern) (haystack_attention{concern="certificate_expiring"}) == 1
+          or haystack_resp_certificate_expiry_seconds < time()
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The Redis certificate of {{ $labels.instance }} expires within 14 days"
+          summary: "The Redis certificate of {{ $labels.instance }} expires soon, or has expired"
           runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackcertificateexpiring
       - alert: HaystackBackupOverdue
         expr: (max by (job) (haystack_backup_overdue_seconds) > 0) < time()

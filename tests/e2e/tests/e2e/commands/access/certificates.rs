@@ -154,9 +154,10 @@ fn an_expiring_or_expired_certificate_is_renewed_as_advised() {
         hosts.check_cured("n1");
     };
     let advice = ["`haystackctl certificate`", "reload it"];
-    // About 126 hours are left.
-    hosts.issue(ALL_NAMES, 7 * DAY + DAY / 4);
+    // About 12.9 of 60.9 hours are left.
+    hosts.issue(ALL_NAMES, 2 * DAY + Duration::from_mins(12 * 60 + 55));
     hosts.until_advised("n1", "expires in 12", &advice);
+    hosts.cluster.until_logged("n1", "renew it");
     hosts.until_offered("n1", true);
     hosts.until_usable("n1");
     renew();
