@@ -110,3 +110,17 @@ def test_a_short_run_covers_every_partition_and_bad_input_changes_nothing(tmp_pa
         reader.write_text(run(HAYSTACKCTL, "key", "client", "--from", cluster.key_file, "--rights", "r"))
         assert "needs the rights r and w" in run(*cluster.ctl, "verify", "--key-file", reader, status=3)
         assert run(*cluster.ctl, "list") == ""
+
+
+def test_partitions_that_split_off_during_a_run_are_tested(tmp_path):
+    # A single node forwards nothing, so no reply tells a client of the split unless its key has moved.
+    with Cluster(tmp_path, nodes=1, replicas=1, partitions=8) as cluster:
+        with verify(cluster, rate=600) as (_, report):
+            for partition in (1, 2, 1):
+                run(*cluster.ctl, "split", partition, "--wait")
+        assert report["result"] == "passed" and report["partitions"] == 11
+        final_reads = {it["key"]: it["partition"] for it in report["history"] if it["client"] == 0}
+        assert len(set(final_reads.values())) == 11
+        for key, partition in final_reads.items():
+            assert json.loads(run(*cluster.ctl, "where", key, "--json"))["group"] == partition
+        assert run(*cluster.ctl, "list") == ""

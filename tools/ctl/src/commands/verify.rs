@@ -3,8 +3,10 @@
 mod client;
 pub(super) mod file;
 mod history;
+mod layout;
 mod plan;
 pub(super) mod report;
+mod splits;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +27,7 @@ use crate::signals::stop_after_cleanup;
 use client::Client;
 use file::HistoryFile;
 use history::{History, Record};
+use layout::Layout;
 use plan::{CLIENTS, Plan};
 use report::Report;
 
@@ -41,13 +44,14 @@ pub(crate) fn verify(asked: &Verify, context: &Context) -> Result<Exit, Failure>
     let rate = plan::rate(asked)?;
     let mut connection = context.open()?;
     let map = connection.map().map_err(|error| context.failure(&error, false))?;
-    let plan = Plan::new(asked, rate, &map)?;
+    let layout = Layout::of_map(&map);
+    let plan = Plan::new(asked, rate, &layout)?;
     let connections = (0..CLIENTS).map(|_| context.open()).collect::<Result<Vec<_>, _>>()?;
     let file = asked.history.as_deref().map(HistoryFile::create).transpose()?;
     let interrupt = stop_after_cleanup()?;
     say(&format!(
         "testing {} for {:?}, under the prefix {}. Cause faults now; Ctrl-C ends the test early",
-        count(plan.keys.len() as u64, "partition"),
+        count(plan.key_count() as u64, "partition"),
         plan.duration,
         quoted(plan.prefix.as_bytes()),
     ));
@@ -57,9 +61,9 @@ pub(crate) fn verify(asked: &Verify, context: &Context) -> Result<Exit, Failure>
         ));
     }
     let started = wall();
-    let history = History::new(&plan);
-    let mut run = Run { plan: &plan, context, start: now(), history, file, failure: None };
-    let tickets = run.load(connections, &interrupt);
+    let mut run =
+        Run { plan: &plan, context, start: now(), history: History::default(), file, failure: None };
+    let tickets = run.load(connections, &mut connection, layout, &interrupt);
     let duration = run.start.elapsed();
     if run.history.first_error.is_some() && run.failure.is_none() {
         say(&format!("reading and removing the keys; an unavailable partition gets {:?}", context.timeout));
@@ -92,19 +96,30 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Runs the clients to their end, and returns the writes whose outcome is unknown.
-    fn load(&mut self, connections: Vec<Connection>, interrupt: &AtomicBool) -> Vec<Ticket> {
+    /// Runs the clients to their end, and returns the writes whose outcome is unknown. `observer` looks out for splits.
+    fn load(
+        &mut self,
+        connections: Vec<Connection>,
+        observer: &mut Connection,
+        layout: Layout,
+        interrupt: &AtomicBool,
+    ) -> Vec<Ticket> {
         let (sender, records) = mpsc::sync_channel(QUEUED_MAX);
         let plan = self.plan;
         let start = self.start;
         let stop = &AtomicBool::new(false);
+        let has_all_keys = &AtomicBool::new(false);
         let mut tickets = Vec::new();
         let mut meter = Meter::new();
         thread::scope(|scope| {
             for (number, connection) in (1..).zip(connections) {
                 let client = Client::new(number, plan, start, connection, sender.clone());
-                scope.spawn(move || client.run(stop));
+                scope.spawn(move || client.run(stop, has_all_keys));
             }
+            scope.spawn(move || {
+                splits::follow(layout, observer, plan, start, stop);
+                has_all_keys.store(true, Ordering::Release);
+            });
             drop(sender);
             loop {
                 match records.recv_timeout(POLL_PERIOD) {
@@ -121,7 +136,7 @@ impl Run<'_> {
                     say("interrupted: removing the keys. A second Ctrl-C leaves them behind");
                 }
                 stop.fetch_or(self.failure.is_some(), Ordering::Relaxed);
-                meter.show(|| self.history.progress(start.elapsed(), plan.duration));
+                meter.show(|| self.history.progress(start.elapsed(), plan));
             }
         });
         tickets
@@ -148,8 +163,8 @@ impl Run<'_> {
             let count = operations.len();
             connection.pipeline(operations).unwrap_or_else(|error| vec![Err(error); count])
         };
-        let written: Vec<usize> = (0..plan.keys.len()).filter(|key| self.history.may_exist(*key)).collect();
-        let name = |key: &usize| plan.keys[*key].name.clone();
+        let written: Vec<usize> = (0..plan.key_count()).filter(|key| self.history.may_exist(*key)).collect();
+        let name = |key: &usize| plan.key(*key).name;
         // Resolve the writes of unknown outcome first, so that none can recreate its key after the deletion.
         let resolves = tickets.iter().cloned().map(Operation::Resolve);
         let begun = self.start.elapsed();
@@ -169,7 +184,8 @@ impl Run<'_> {
             }
             let outcome =
                 outcome.and_then(|answer| client::interpret(&answer, Action::Get)).map(|(answer, _)| answer);
-            let record = Record { client: 0, key, action: Action::Get, begun, ended, outcome };
+            let partition = plan.key(key).partition;
+            let record = Record { client: 0, key, partition, action: Action::Get, begun, ended, outcome };
             self.write(&record);
             self.history.add_final_read(&record);
         }

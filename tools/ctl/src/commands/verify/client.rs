@@ -59,6 +59,7 @@ impl<'a> Client<'a> {
         connection: Connection,
         records: SyncSender<Result<Record, Error>>,
     ) -> Self {
+        let keys = plan.key_count();
         Self {
             number,
             plan,
@@ -67,16 +68,15 @@ impl<'a> Client<'a> {
             records,
             rng: Rng::from_u64(plan.seed ^ u64::from(number)),
             writes: 0,
-            last_seen: vec![None; plan.keys.len()],
-            idle: (0..plan.keys.len())
-                .map(|key| Reverse((plan.next_burst(key, Duration::ZERO), key)))
-                .collect(),
+            last_seen: vec![None; keys],
+            idle: (0..keys).map(|key| Reverse((plan.next_burst(key, Duration::ZERO), key))).collect(),
             pending: BTreeMap::new(),
         }
     }
 
-    pub(super) fn run(mut self, stop: &AtomicBool) {
-        if let Err(error) = self.drive(stop) {
+    /// Runs until the plan's end or `stop`, and at least until `has_all_keys` says that the plan gets no further key.
+    pub(super) fn run(mut self, stop: &AtomicBool, has_all_keys: &AtomicBool) {
+        if let Err(error) = self.drive(stop, has_all_keys) {
             // Pending writes may still be applied, so the history must have them.
             for pending in std::mem::take(&mut self.pending).into_values() {
                 self.record(&pending, Err(Error::Protocol(error.to_string())));
@@ -85,8 +85,14 @@ impl<'a> Client<'a> {
         }
     }
 
-    fn drive(&mut self, stop: &AtomicBool) -> Result<(), Error> {
+    fn drive(&mut self, stop: &AtomicBool, has_all_keys: &AtomicBool) -> Result<(), Error> {
         loop {
+            let may_end = has_all_keys.load(Ordering::Acquire);
+            // The key of a new partition gets its first burst at once, so that it is tested even at the end of the run.
+            for key in self.last_seen.len()..self.plan.key_count() {
+                self.last_seen.push(None);
+                self.begin(key, 0)?;
+            }
             let now = self.start.elapsed();
             let is_stopped = stop.load(Ordering::Relaxed);
             let next = self
@@ -101,7 +107,7 @@ impl<'a> Client<'a> {
                     continue;
                 }
                 Some((due, _)) => POLL_PERIOD.min(due - now),
-                None if self.pending.is_empty() => return Ok(()),
+                None if self.pending.is_empty() && may_end => return Ok(()),
                 None => POLL_PERIOD,
             };
             if self.pending.is_empty() {
@@ -116,7 +122,7 @@ impl<'a> Client<'a> {
     /// client sends its reads to random nodes, to catch a deposed leader that still answers reads after the other
     /// clients have moved to the new leader.
     fn begin(&mut self, key: usize, step: u32) -> Result<(), Error> {
-        let name = self.plan.keys[key].name.clone();
+        let name = self.plan.key(key).name;
         let is_read = self.number == READER || step == BURST - 1 || step == 0 && self.rng.below(2) == 0;
         let (action, operation) = if is_read {
             (Action::Get, Operation::get(name))
@@ -162,7 +168,9 @@ impl<'a> Client<'a> {
     }
 
     fn record(&self, &Pending { key, action, begun, .. }: &Pending, outcome: Result<Answer, Error>) {
-        let record = Record { client: self.number, key, action, begun, ended: self.start.elapsed(), outcome };
+        let ended = self.start.elapsed();
+        let partition = self.plan.key(key).partition;
+        let record = Record { client: self.number, key, partition, action, begun, ended, outcome };
         // Sending cannot fail, because the receiver outlives the clients.
         let _ = self.records.send(Ok(record));
     }

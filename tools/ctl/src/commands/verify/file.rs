@@ -77,7 +77,6 @@ impl HistoryFile {
     }
 
     pub(super) fn write(&mut self, plan: &Plan, record: &Record) -> Result<(), Failure> {
-        let key = &plan.keys[record.key];
         let text = |value: Option<u64>| value.map(|value| value.to_string());
         let (expect, value) = match record.action {
             Action::Put(new) => (None, Some(new)),
@@ -95,8 +94,8 @@ impl HistoryFile {
             begin_ns: record.begun.as_nanos() as u64,
             end_ns: record.ended.as_nanos() as u64,
             client: record.client,
-            key: String::from_utf8_lossy(&key.name).into_owned(),
-            partition: key.partition.0,
+            key: String::from_utf8_lossy(&plan.key(record.key).name).into_owned(),
+            partition: record.partition.0,
             op: KINDS[kind(record.action)],
             value: text(value),
             expect: expect.map(text),

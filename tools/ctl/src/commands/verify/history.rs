@@ -1,9 +1,9 @@
 //! The history of a `verify` run: the clients' operations, their latencies, and the outages.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use haystack_client::Error;
+use haystack_client::{Error, GroupId};
 use haystack_linear::{self as linear, Action, Answer, Operation, Violation};
 
 use super::plan::{Plan, READER};
@@ -21,6 +21,8 @@ pub(super) struct Record {
     pub(super) client: u32,
     /// An index into the keys of the plan.
     pub(super) key: usize,
+    /// The key's partition at that time.
+    pub(super) partition: GroupId,
     pub(super) action: Action,
     pub(super) begun: Duration,
     pub(super) ended: Duration,
@@ -57,17 +59,16 @@ pub(super) struct Tally {
 pub(super) struct Window {
     pub(super) begun: Duration,
     pub(super) ended: Duration,
-    pub(super) keys: BTreeSet<usize>,
+    pub(super) partitions: BTreeSet<GroupId>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct History {
-    period: Duration,
     last_answer: Duration,
     /// The operations on each key. Operations that certainly had no effect and returned nothing are left out.
-    operations: Vec<Vec<Operation>>,
-    /// Begin, end and key of the operations that failed or were slow.
-    outages: Vec<(Duration, Duration, usize)>,
+    operations: BTreeMap<usize, Vec<Operation>>,
+    /// Begin, end and partition of the operations that failed or were slow.
+    outages: Vec<(Duration, Duration, GroupId)>,
     /// Keys whose final read failed, so that a lost write could have gone unnoticed.
     unread: BTreeSet<usize>,
     pub(super) tallies: [Tally; KINDS.len()],
@@ -75,10 +76,6 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) fn new(plan: &Plan) -> Self {
-        Self { period: plan.period, operations: vec![Vec::new(); plan.keys.len()], ..Self::default() }
-    }
-
     pub(super) fn add(&mut self, record: &Record) {
         let tally = &mut self.tallies[kind(record.action)];
         let took = record.ended - record.begun;
@@ -94,7 +91,7 @@ impl History {
         }
         // Do not count the read-only client's failures as outages: it deliberately asks nodes that may be cut off.
         if record.client != READER && (took >= SLOW || record.outcome.is_err()) {
-            self.outages.push((record.begun, record.ended, record.key));
+            self.outages.push((record.begun, record.ended, record.partition));
         }
         self.keep(record);
     }
@@ -109,50 +106,58 @@ impl History {
     fn keep(&mut self, record: &Record) {
         if record.outcome.is_ok() || record.is_unknown() {
             let ended = record.outcome.as_ref().ok().map(|answer| (record.ended, *answer));
-            self.operations[record.key].push(Operation { begun: record.begun, action: record.action, ended });
+            self.operations.entry(record.key).or_default().push(Operation {
+                begun: record.begun,
+                action: record.action,
+                ended,
+            });
         }
     }
 
+    fn operations_on(&self, key: usize) -> impl Iterator<Item = &Operation> {
+        self.operations.get(&key).into_iter().flatten()
+    }
+
     pub(super) fn may_exist(&self, key: usize) -> bool {
-        self.operations[key].iter().any(|operation| operation.action != Action::Get)
+        self.operations_on(key).any(|operation| operation.action != Action::Get)
     }
 
     /// Whether the key has an acknowledged write and was read at the end.
     pub(super) fn is_tested(&self, key: usize) -> bool {
         let is_acknowledged = |operation: &Operation| matches!(operation.ended, Some((_, Answer::Written)));
-        self.operations[key].iter().any(is_acknowledged) && !self.unread.contains(&key)
+        self.operations_on(key).any(is_acknowledged) && !self.unread.contains(&key)
     }
 
     pub(super) fn answered(&self) -> u64 {
         self.tallies.iter().map(|tally| tally.latencies_us.len() as u64).sum()
     }
 
-    pub(super) fn progress(&self, elapsed: Duration, duration: Duration) -> String {
+    pub(super) fn progress(&self, elapsed: Duration, plan: &Plan) -> String {
         let answered = count(self.answered(), "operation");
         let troubled = self.outages.len();
-        let time = match elapsed <= duration {
-            true => format!("{} of {} s", elapsed.as_secs(), duration.as_secs()),
+        let time = match elapsed <= plan.duration {
+            true => format!("{} of {} s", elapsed.as_secs(), plan.duration.as_secs()),
             false => "waiting for pending operations".to_owned(),
         };
-        let silence = match elapsed.saturating_sub(self.last_answer + self.period).as_secs() {
+        let silence = match elapsed.saturating_sub(self.last_answer + plan.period()).as_secs() {
             0 => String::new(),
             seconds => format!(", no answer for {seconds} s"),
         };
         format!("{time}: {answered} answered, {troubled} slow or failed{silence}")
     }
 
-    /// Merges the outages into windows, in time order. Outages that are only about one burst period apart share a
+    /// Merges the outages into windows, in time order. Outages that are only about one burst `period` apart share a
     /// window, because a key is not probed between bursts.
-    pub(super) fn windows(&mut self) -> Vec<Window> {
+    pub(super) fn windows(&mut self, period: Duration) -> Vec<Window> {
         self.outages.sort_unstable();
         let mut windows: Vec<Window> = Vec::new();
-        for &(begun, ended, key) in &self.outages {
+        for &(begun, ended, partition) in &self.outages {
             match windows.last_mut() {
-                Some(last) if begun <= last.ended + self.period + SLOW / 4 => {
+                Some(last) if begun <= last.ended + period + SLOW / 4 => {
                     last.ended = last.ended.max(ended);
-                    last.keys.insert(key);
+                    last.partitions.insert(partition);
                 }
-                _ => windows.push(Window { begun, ended, keys: BTreeSet::from([key]) }),
+                _ => windows.push(Window { begun, ended, partitions: BTreeSet::from([partition]) }),
             }
         }
         windows
@@ -161,7 +166,7 @@ impl History {
     /// The keys whose histories are not linearizable.
     pub(super) fn into_violations(self) -> Vec<(usize, Box<Violation>)> {
         let check = |(key, operations)| Some((key, linear::check(&without_unobserved(operations)).err()?));
-        self.operations.into_iter().enumerate().filter_map(check).collect()
+        self.operations.into_iter().filter_map(check).collect()
     }
 }
 
@@ -191,18 +196,17 @@ mod tests {
 
     fn history(records: impl IntoIterator<Item = (u64, u64, Action, Result<Answer, Error>)>) -> History {
         let ms = Duration::from_millis;
-        let (outages, unread, tallies, first_error) = Default::default();
-        let mut history = History {
-            period: ms(100),
-            last_answer: ms(0),
-            operations: vec![Vec::new()],
-            outages,
-            unread,
-            tallies,
-            first_error,
-        };
+        let mut history = History::default();
         for (begun, ended, action, outcome) in records {
-            history.add(&Record { client: 1, key: 0, action, begun: ms(begun), ended: ms(ended), outcome });
+            history.add(&Record {
+                client: 1,
+                key: 0,
+                partition: GroupId(1),
+                action,
+                begun: ms(begun),
+                ended: ms(ended),
+                outcome,
+            });
         }
         history
     }
@@ -233,6 +237,7 @@ mod tests {
         history.add_final_read(&Record {
             client: 0,
             key: 0,
+            partition: GroupId(1),
             action: Action::Get,
             begun,
             ended,
@@ -251,8 +256,11 @@ mod tests {
             (3000, 3001, Action::Put(1), REFUSED),
             (3100, 3101, Action::Put(2), REFUSED),
         ]);
-        let spans: Vec<_> =
-            history.windows().iter().map(|it| (it.begun.as_millis(), it.ended.as_millis())).collect();
+        let spans: Vec<_> = history
+            .windows(Duration::from_millis(100))
+            .iter()
+            .map(|it| (it.begun.as_millis(), it.ended.as_millis()))
+            .collect();
         assert_eq!(spans, [(1000, 1600), (3000, 3101)]);
         assert!(!history.may_exist(0) && !history.is_tested(0));
     }

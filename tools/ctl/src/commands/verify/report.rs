@@ -129,8 +129,8 @@ impl<'a> Report<'a> {
             answered: history.answered(),
             totals: std::mem::take(&mut history.tallies).map(totals),
             first_error: history.first_error.take(),
-            windows: history.windows(),
-            untested: (0..plan.keys.len()).filter(|key| !history.is_tested(*key)).collect(),
+            windows: history.windows(plan.period()),
+            untested: (0..plan.key_count()).filter(|key| !history.is_tested(*key)).collect(),
             violations: history.into_violations(),
             left,
         }
@@ -173,7 +173,7 @@ impl<'a> Report<'a> {
         let run = format!(
             "{} on {} in {:.1} s{}",
             count(self.answered, "operation"),
-            count(self.plan.keys.len() as u64, "partition"),
+            count(self.plan.key_count() as u64, "partition"),
             self.duration.as_secs_f64(),
             if self.is_interrupted { " (interrupted)" } else { "" }
         );
@@ -190,7 +190,7 @@ impl<'a> Report<'a> {
     }
 
     fn names<'k>(&self, keys: impl IntoIterator<Item = &'k usize>) -> String {
-        names_of(keys.into_iter().map(|key| self.plan.keys[*key].partition)).unwrap_or_default()
+        names_of(keys.into_iter().map(|key| self.plan.key(*key).partition)).unwrap_or_default()
     }
 
     fn latency_table(&self) -> String {
@@ -220,9 +220,10 @@ impl<'a> Report<'a> {
             let at = seconds(window.begun);
             let length = seconds(window.ended - window.begun);
             let is_open = self.windows.last() == Some(window)
-                && self.untested.iter().any(|key| window.keys.contains(key));
+                && self.untested.iter().any(|key| window.partitions.contains(&self.plan.key(*key).partition));
             let length = if is_open { format!("over {length}") } else { length };
-            vec![time(self.started + window.begun, 0), at, length, self.names(&window.keys)]
+            let affected = names_of(window.partitions.iter().copied()).unwrap_or_default();
+            vec![time(self.started + window.begun, 0), at, length, affected]
         });
         let columns =
             [Column::left("start"), Column::right("at"), Column::right("for"), Column::left("affected")];
@@ -235,16 +236,16 @@ impl<'a> Report<'a> {
     }
 
     pub(super) fn json(&self) -> VerifyJson {
-        let partition = |key: &usize| self.plan.keys[*key].partition.0;
+        let partition = |key: &usize| self.plan.key(*key).partition.0;
         let window = |window: &Window| WindowJson {
             start: time(self.started + window.begun, 0),
             at_ms: window.begun.as_millis() as u64,
             duration_ms: (window.ended - window.begun).as_millis() as u64,
-            partitions: window.keys.iter().map(partition).collect(),
+            partitions: window.partitions.iter().map(|partition| partition.0).collect(),
         };
         let violation = |(key, violation): &(usize, Box<Violation>)| ViolationJson {
             partition: partition(key),
-            key: String::from_utf8_lossy(&self.plan.keys[*key].name).into_owned(),
+            key: String::from_utf8_lossy(&self.plan.key(*key).name).into_owned(),
             begin_ns: violation.operation.begun.as_nanos() as u64,
             message: explain(violation),
         };
@@ -257,7 +258,7 @@ impl<'a> Report<'a> {
             linearizable: self.violations.is_empty(),
             violations: self.violations.iter().map(violation).collect(),
             untested: self.untested.iter().map(partition).collect(),
-            partitions: self.plan.keys.len(),
+            partitions: self.plan.key_count(),
             duration_ms: self.duration.as_millis() as u64,
             interrupted: self.is_interrupted,
             operations: KINDS.into_iter().zip(self.totals).collect(),
