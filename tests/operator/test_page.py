@@ -111,6 +111,25 @@ def test_a_one_way_cut_stands_out(browser, tmp_path, cut, sender, receiver):
         capture(page, "one-way-cut")
 
 
+@pytest.mark.parametrize(("count", "widths"), [(7, [390, 900, 1280]), (14, [900, 1280]), (32, [900, 1280])])
+def test_the_link_matrix_of_a_large_cluster_is_shown_whole(browser, tmp_path, count, widths):
+    with Cluster(tmp_path, nodes=1) as cluster, open_page(browser, cluster) as page:
+        document = json.loads(cluster.get("/page.json"))
+        document["nodes"] = [document["nodes"][0] | {"name": f"haystack-{node}"} for node in range(count)]
+        link = {"state": "up", "rtt_us": 123_000, "loss_ppm": 1000}
+        rows = [[None if row == column else link for column in range(count)] for row in range(count)]
+        rows[0][-1] = {"state": "one-way"}
+        document["links"] = {"nodes": list(range(count)), "rows": rows}
+        page.route("**/page.json", lambda route: route.fulfill(json=document))
+        for width in widths:
+            page.set_viewport_size({"width": width, "height": 800})
+            page.reload()
+            expect(page.locator("#links td.up")).to_have_count(count * (count - 1) - 1)
+            page.locator("#network").screenshot(path=SCREENSHOTS / f"links-{count}-{width}.png")
+            overflows = "elements => elements.filter(it => it.scrollWidth > it.clientWidth).length"
+            assert page.locator("#links, #links td").evaluate_all(overflows) == 0, width
+
+
 def test_a_node_shows_its_redis_clients_and_no_keys(browser, tmp_path):
     with Cluster(tmp_path) as cluster, open_page(browser, cluster) as page:
         expect_health(page, "ok")

@@ -4,14 +4,18 @@ const REFRESH_MS = 2000;
 const TIMEOUT_MS = 5000;
 const CHART_MS = 180_000;
 const LOSSY_PPM = 10_000;
+// The width of a cell of the link matrix that has room for all its text, and the padding of a section.
+const LINK_CELL_PX = 78;
+const SECTION_PADDING_PX = 36;
 const MODES = ["leader", "health", "size", "load"];
 // Without red and amber, which mean trouble.
 const PALETTE = ["#3b76d1", "#1f9d8f", "#8b5cc7", "#6a9a2d", "#c45fa3", "#7d6a58", "#2c3a6b", "#74808f", "#23704c", "#2fb0d9"];
+// For each state of a link: its text, the mark that replaces the text in a dense matrix, and its meaning.
 const LINK_WORDS = {
-  "one-way": ["one-way cut", "Nothing arrives in this direction, but the other one works"],
-  silent: ["nothing arrives", "The receiver gets no packets"],
-  arriving: ["arrives, no reply", "Packets arrive, but round trips fail"],
-  unknown: ["no report", "The receiver does not answer, so it cannot tell what arrives"],
+  "one-way": ["one-way cut", "✕", "Nothing arrives in this direction, but the other one works"],
+  silent: ["nothing arrives", "✕", "The receiver gets no packets"],
+  arriving: ["arrives, no reply", "!", "Packets arrive, but round trips fail"],
+  unknown: ["no report", "?", "The receiver does not answer, so it cannot tell what arrives"],
 };
 
 let cluster = null;
@@ -230,20 +234,29 @@ function drawPartitions() {
 function drawLinks() {
   const { nodes, rows } = cluster.links;
   if (nodes.length < 2) return show("links", muted("No other node is known."));
+  // A matrix that outgrows its half of the page takes the whole width. If that is too narrow too, its cells shrink.
+  const main = document.querySelector("main");
+  const width = (nodes.length + 1) * LINK_CELL_PX + SECTION_PADDING_PX;
+  const isDense = width > main.clientWidth;
+  main.classList.toggle("many-nodes", width > main.clientWidth / 2);
   const cell = (link, from, to) => {
     const path = `${nameOf(from)} → ${nameOf(to)}`;
     if (!link) return html("td", { title: from === to ? "" : `${path}: no link is needed` });
     if (link.state !== "up") {
-      const [word, meaning] = LINK_WORDS[link.state];
-      return html("td", { class: link.state, title: `${path}: ${meaning}` }, word);
+      const [word, mark, meaning] = LINK_WORDS[link.state];
+      return html("td", { class: link.state, title: `${path}: ${meaning}` }, isDense ? mark : word);
     }
-    const loss = html("small", {}, `${Number((link.loss_ppm / 10_000).toFixed(1))} % loss`);
-    return html("td", { class: link.loss_ppm >= LOSSY_PPM ? "lossy" : "up", title: path }, micros(link.rtt_us), loss);
+    const loss = `${Number((link.loss_ppm / 10_000).toFixed(1))} % loss`;
+    const attributes = { class: link.loss_ppm >= LOSSY_PPM ? "lossy" : "up", title: `${path}: ${micros(link.rtt_us)}, ${loss}` };
+    if (isDense) return html("td", attributes, (link.rtt_us / 1000).toFixed(link.rtt_us < 9950 ? 1 : 0));
+    return html("td", attributes, micros(link.rtt_us), html("small", {}, loss));
   };
-  const heading = (place) => html("th", { title: nameOf(place) }, nameOf(place));
+  const heading = (place) => html("th", { title: nameOf(place) }, html("span", {}, nameOf(place)));
   const body = rows.map((row, from) => html("tr", {}, heading(nodes[from]), row.map((link, to) => cell(link, nodes[from], nodes[to]))));
   const left = nodes.length < cluster.nodes.length && muted(`${nodes.length} of ${cluster.nodes.length} nodes are shown.`);
-  show("links", html("table", { "--columns": nodes.length + 1 }, html("tr", {}, html("th"), nodes.map(heading)), body), left);
+  const head = html("tr", {}, html("th"), nodes.map(heading));
+  const table = html("table", { class: isDense ? "dense" : "", "--nodes": nodes.length }, head, body);
+  show("links", table, isDense && muted("Round trips are in ms, and amber means loss. Point at a cell for details."), left);
 }
 
 function drawMoves() {
@@ -326,5 +339,6 @@ byId("map").addEventListener("pointerover", ({ target }) => {
   selected = Number(target.dataset.id);
   drawDetail();
 });
+globalThis.addEventListener("resize", () => cluster && drawLinks());
 setInterval(drawFreshness, 1000);
 refresh();
