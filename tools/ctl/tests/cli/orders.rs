@@ -344,10 +344,8 @@ fn the_wait_for_a_drain_ends_when_the_drain_is_cancelled() {
 #[test]
 fn rolling_check_fails_while_a_node_is_joining_or_partitions_are_under_replicated() {
     let daemon = cluster();
-    assert_eq!(
-        ctl(&daemon, "rolling-check"),
-        (0, "all nodes are up and all replicas are in place, so one daemon at a time can be restarted safely\n".to_owned(), String::new())
-    );
+    let passed = "all replicas are in place, so one daemon at a time can be restarted without losing data\n";
+    assert_eq!(ctl(&daemon, "rolling-check"), (0, passed.to_owned(), String::new()));
     assert_eq!(json(&daemon, "rolling-check"), (0, json!({ "ready": true, "missing": [] })));
     daemon.script(|cluster| cluster.set_state(4, NodeState::Joining));
     let (status, shape) = json(&daemon, "rolling-check");

@@ -112,7 +112,10 @@ impl Goal {
             Self::Balanced => "replicas and leaders are balanced".to_owned(),
             Self::Split(group, _) => format!("{} is split", group_name(*group)),
             Self::NoPlans => "all plans are complete".to_owned(),
-            Self::Restart => "all nodes are up and all replicas are in place, so one daemon at a time can be restarted safely".to_owned(),
+            Self::Restart => {
+                "all replicas are in place, so one daemon at a time can be restarted without losing data"
+                    .to_owned()
+            }
             Self::RestartHost(host) => {
                 format!("all daemons of {} may be restarted", host.as_deref().unwrap_or("the next host"))
             }
