@@ -120,7 +120,7 @@ def test_status_names_the_daemon_on_which_clients_would_fail(tmp_path):
     settings["resp_users"] = odd(1, "odd.users", "users")
     settings["resp_sentinel_names"] = odd(2, ["other"], ["jobs"])
     with Cluster(tmp_path, **settings) as cluster:
-        expected = {"n0": ["certificate_issuer", "certificate_expiring"], "n1": ["users"], "n2": ["sentinel"]}
+        expected = {"n0": ["certificate_issuer"], "n1": ["users"], "n2": ["sentinel"]}
         until(lambda: concerns(cluster) == expected, SLOW_POLL)
         verdict, *lines = subprocess.run([*cluster.ctl, "status"], capture_output=True, text=True).stdout.splitlines()
         assert verdict.startswith("degraded") and any("n1" in it and "users file" in it for it in lines[:3])

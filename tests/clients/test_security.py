@@ -153,7 +153,6 @@ def test_certificate_reload(tmp_path):
             return redis.from_url(f"rediss://{HOST}:{cluster.ports[0]}", ssl_ca_data=pem)
 
         certificate(tmp_path, "new", days=2)
-        assert "renew it" not in cluster.logs[0].read_text()
         established, old, stale, new = map(trusting, ["redis.crt"] * 3 + ["new.crt"])
         connection = established.client_id()
         (tmp_path / "new.crt").replace(tmp_path / "redis.crt")
@@ -166,7 +165,8 @@ def test_certificate_reload(tmp_path):
             stale.ping()
         until(lambda: cluster.metric("resp_tls_failures_total") > 0)
         assert 1 < (cluster.metric("resp_certificate_expiry_seconds") - time.time()) / 86400 <= 2
-        assert "renew it" in cluster.logs[0].read_text()
+        # A short-lived certificate is no reason to warn while it is fresh.
+        assert "renew it" not in cluster.logs[0].read_text()
 
 
 def test_cluster_key_rotation_is_invisible(tmp_path):

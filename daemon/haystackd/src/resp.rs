@@ -313,7 +313,7 @@ impl RedisPort {
             .into_iter()
             .chain(overload)
             .chain(self.host_password.finding())
-            .chain(self.config.tls.as_ref().and_then(|tls| terms::validity(tls, date)))
+            .chain(self.config.tls.as_ref().and_then(|tls| tls.validity(date)))
             .collect()
     }
 

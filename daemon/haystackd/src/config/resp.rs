@@ -9,6 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use haystack_input::units::format_millis;
 use haystack_password::Credential;
 use haystack_resp::{IdleSetting, Port, Users, limits};
+use haystack_wire::message::health::Concern;
 use haystack_wire::message::membership::{RESP_ANNOUNCE_TAG, RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG};
 use haystack_wire::message::shared::User;
 
@@ -31,8 +32,6 @@ const TIMEOUT_MAX_MS: u64 = 5000;
 const SCRIPT_TIMEOUT_MAX_MS: u64 = 60_000;
 /// The largest `resp_max_connections`. By default, Linux allows a process few more files than this.
 const CONNECTIONS_MAX: u64 = 1_000_000;
-/// How long before a certificate expires the daemon warns of it.
-pub(crate) const RENEWAL: Duration = Duration::from_secs(14 * 86_400);
 
 /// The text of the variable or the password file.
 #[derive(Clone)]
@@ -88,12 +87,19 @@ impl Resp {
     /// Warnings about valid but probably unintended settings. An expired certificate is only a warning, so that the
     /// node can still start.
     pub(crate) fn warnings(&self, unix_ms: u64) -> impl Iterator<Item = String> + use<> {
-        let expiry = self.tls.as_ref().and_then(|tls| tls.expiry);
-        let now = UNIX_EPOCH + Duration::from_millis(unix_ms);
-        let expiry = expiry.filter(|at| *at < now + RENEWAL).map(|at| {
-            let verb = if at < now { "expired" } else { "expires" };
+        let now = Duration::from_millis(unix_ms);
+        let expiry = self.tls.as_ref().and_then(|tls| {
+            let at = tls.expiry?;
+            let verb = match tls.validity(now)?.concern {
+                Concern::CertificateExpiring => "expires",
+                _ if at < UNIX_EPOCH + now => "expired",
+                // It is not valid yet, which a renewal would not change.
+                _ => return None,
+            };
             let at = humantime::format_rfc3339_seconds(at);
-            format!("the certificate in `resp_tls_cert` {verb} at {at}; renew it, and reload the daemon")
+            Some(format!(
+                "the certificate in `resp_tls_cert` {verb} at {at}; renew it, and reload the daemon"
+            ))
         });
         expiry.into_iter().chain(self.sentinel.warning())
     }

@@ -3,12 +3,14 @@
 mod authorities;
 mod certificate;
 mod containers;
+mod validity;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use haystack_core::membership::terms::Issuer;
+use haystack_wire::message::health::Finding;
 use pkcs8::PrivateKeyInfoRef;
 use pkcs8::der::asn1::AnyRef;
 use pkcs8::der::{Decode as _, Encode as _, Tag, Tagged as _};
@@ -18,6 +20,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use sec1::EcPrivateKey;
+use x509_parser::parse_x509_certificate;
 
 use certificate::Certificate;
 pub(super) use containers::explain_binary;
@@ -31,6 +34,16 @@ pub(crate) struct Tls {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     /// The issuer of the last one.
     pub(crate) issuer: Option<Issuer>,
+}
+
+impl Tls {
+    /// The finding that the certificate is invalid at this time since 1970, or that its renewal is late.
+    pub(crate) fn validity(&self, now: Duration) -> Option<Finding> {
+        let (_, certificate) = parse_x509_certificate(self.chain.first()?).ok()?;
+        let [start, end] = [certificate.validity.not_before, certificate.validity.not_after]
+            .map(|time| SystemTime::from(time.to_datetime()));
+        validity::judge_period(start, end, SystemTime::UNIX_EPOCH + now)
+    }
 }
 
 /// A problem with the certificate file or the key file.

@@ -1,25 +1,19 @@
 //! What would make this daemon's Redis port refuse a client that the other daemons accept
 //! (daemon/membership/src/terms.rs).
 
-use std::time::{Duration, SystemTime};
-
-use haystack_wire::message::health::{Concern, Finding, Term};
+use haystack_wire::message::health::{Concern, Term};
 use haystack_wire::message::shared::User;
 use rustls::pki_types::ServerName;
 use webpki::EndEntityCert;
-use x509_parser::parse_x509_certificate;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::config::resp::{RENEWAL, Resp};
+use crate::config::resp::Resp;
 use crate::config::tls::Tls;
 
 /// The names of a certificate are compared only if they are this few.
 const NAMES_MAX: usize = 32;
 /// The digest covers passwords, so it is no longer than it takes to notice a difference.
 const USERS_BITS: u32 = 20;
-/// A short-lived certificate is reported only in the last quarter of its lifetime. Automatic renewal is commonly due while
-/// a third is left, so it has failed by then.
-const LIFETIME_PER_NOTICE: u32 = 4;
 
 /// A digest of the names, secrets and rights of all users.
 pub(super) fn digest_of(users: &[&User]) -> u64 {
@@ -62,38 +56,4 @@ fn of_certificate(tls: &Tls, host: &str, has_cluster_port: bool) -> Vec<(Concern
         );
     }
     terms
-}
-
-/// The finding that the certificate is invalid at this time since 1970, or that its renewal is late.
-pub(super) fn validity(tls: &Tls, now: Duration) -> Option<Finding> {
-    let (_, certificate) = parse_x509_certificate(tls.chain.first()?).ok()?;
-    let [start, end] = [certificate.validity.not_before, certificate.validity.not_after]
-        .map(|time| SystemTime::from(time.to_datetime()));
-    judge_period(start, end, SystemTime::UNIX_EPOCH + now)
-}
-
-fn judge_period(start: SystemTime, end: SystemTime, now: SystemTime) -> Option<Finding> {
-    let (Ok(age), Ok(left)) = (now.duration_since(start), end.duration_since(now)) else {
-        return Some(Finding::of(Concern::CertificateInvalid));
-    };
-    let notice = RENEWAL.min((age + left) / LIFETIME_PER_NOTICE);
-    (left < notice).then_some(Finding { concern: Concern::CertificateExpiring, amount: left.as_secs() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_certificate_is_reported_in_the_last_quarter_of_its_lifetime_and_for_at_most_14_days() {
-        let at = |hours: u64| SystemTime::UNIX_EPOCH + Duration::from_hours(hours);
-        let start = 1000;
-        for (lifetime, notice) in [(24, 6), (6 * 24, 36), (90 * 24, 14 * 24), (825 * 24, 14 * 24)] {
-            let end = start + lifetime;
-            let concern = |now| judge_period(at(start), at(end), at(now)).map(|finding| finding.concern);
-            assert_eq!([start, end - notice].map(concern), [None; 2], "{lifetime} h");
-            assert_eq!([end - notice + 1, end].map(concern), [Some(Concern::CertificateExpiring); 2]);
-            assert_eq!([start - 1, end + 1].map(concern), [Some(Concern::CertificateInvalid); 2]);
-        }
-    }
 }

@@ -11,7 +11,7 @@
 //! | `lag` | A voter needs over 5 s to store and apply what was decided, or has needed over 1 s for 10 s |
 //! | `not_serving` | The Redis port has refused clients for 5 s, although the node is ready and reaches a majority of some partition |
 //! | `connection_limit`, `connection_files`, `connection_memory` | The Redis port has refused a connection within 30 s, because of its setting, its file descriptors or its memory |
-//! | `certificate_invalid`, `certificate_expiring` | The certificate is not valid now, or expires within 14 days |
+//! | `certificate_invalid`, `certificate_expiring` | The certificate is not valid now, or has under 14 days and under a quarter of its lifetime left |
 //! | `reload_failed`, `restart_pending` | The latest reload has failed, or has found changes that need a restart |
 //! | `ignored_users`, `ignored_keys`, `ignored_memory_limit`, `ignored_caches` | The shared configuration overrides an edit of the host's files |
 //! | `memory_limit` | The cluster's limit does not fit into this daemon's memory |
