@@ -36,7 +36,17 @@ macro_rules! levels {
 // A released level never changes. Put a new feature under a level that no release has. The features of `Level::OLDEST` and
 // below are not listed, since every peer has them. An entry has the form `10 => { Name, }`, with one documented name
 // per line.
-levels! {}
+levels! {
+    10 => {
+        /// The directory remembers an administrator's drain across restarts of the node, which asks for its own drain with
+        /// [`Order::Leave`](crate::message::plan::Order::Leave).
+        LastingDrains,
+        /// The coordinator decides a change only after its sender has [confirmed](crate::message::admin::AdminReply::Confirm) it.
+        ConfirmedChanges,
+        /// A leader accepts a request for a view with the same voters, by which the coordinator withdraws a plan.
+        WithdrawnPlans,
+    }
+}
 
 /// The level that a cluster is at, or the highest that a node supports. It has the features of all lower levels too.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,8 +4,9 @@
 //! concurrent requests are safe.
 
 use haystack_wire::ids::{GroupId, NodeId, Slot};
+use haystack_wire::level::Feature;
 use haystack_wire::message::directory::{NodeRecord, NodeState, PartitionMap};
-use haystack_wire::message::plan::{Order, Purpose};
+use haystack_wire::message::plan::{Order, PlanId, Purpose};
 use haystack_wire::sorted::SortedMap;
 use haystack_wire::unlisted_variant;
 
@@ -31,6 +32,8 @@ pub enum Action {
         /// The reply.
         done: String,
     },
+    /// Withdraw this plan, and reply once it has ended.
+    Withdraw(PlanId),
     /// Ask the client to retry shortly, for this reason.
     Wait(String),
 }
@@ -48,14 +51,23 @@ pub fn action_for(
     let map = directory.map().ok_or_else(|| Rejection::Founding.to_string())?;
     let desk = Desk { map, directory, health };
     let decide = |command, done: String| Ok(Action::Decide { command, done });
+    let is_lasting =
+        directory.mode().level.has(Feature::LastingDrains) && !matches!(order, Order::Leave { .. });
+    let drain = |node, heir| {
+        if is_lasting {
+            DirectoryCommand::DrainUntilKept { node, heir }
+        } else {
+            DirectoryCommand::Drain { node, heir }
+        }
+    };
     match order {
-        Order::Drain { node } => {
+        Order::Drain { node } | Order::Leave { node } => {
             let name = desk.known(*node)?;
             desk.may_leave(*node)?;
             let done = format!(
                 "{name} is being drained. Stop it once `haystackctl plans` shows that the drain is complete"
             );
-            decide(DirectoryCommand::Drain { node: *node, heir: None }, done)
+            decide(drain(*node, None), done)
         }
         Order::Keep { node } => {
             let name = desk.known(*node)?;
@@ -79,7 +91,7 @@ pub fn action_for(
             }
             let done =
                 format!("{to} is taking over the replicas of {name}; see `haystackctl plans` for progress");
-            decide(DirectoryCommand::Drain { node: *old, heir: Some(*new) }, done)
+            decide(drain(*old, Some(*new)), done)
         }
         Order::Rebalance => Ok(desk.rebalance(eligibility)),
         Order::Degree { degree } => {
@@ -93,9 +105,10 @@ pub fn action_for(
         }
         Order::Split { group } => desk.split(*group),
         Order::Lead { group, node } => desk.lead(*group, *node),
-        Order::Abort { plan } => {
-            decide(DirectoryCommand::Abort { plan: *plan }, format!("plan {plan} is aborted"))
+        Order::Abort { plan } if directory.plans().values().any(|open| open.id == *plan) => {
+            Ok(Action::Withdraw(*plan))
         }
+        Order::Abort { .. } => Err(Rejection::PlanUnknown.to_string()),
         Order::Set(settings) => {
             decide(DirectoryCommand::Set(*settings), "the settings are in effect".to_owned())
         }
@@ -132,8 +145,9 @@ impl Desk<'_> {
 
     /// Checks that the other nodes can take over `node`'s replicas.
     fn may_leave(&self, node: NodeId) -> Result<(), String> {
+        // A repeated order goes to the log too, since an unapplied entry may have cancelled the drain.
         if self.map.record(node).is_some_and(|record| record.state == NodeState::Draining) {
-            return Err(Rejection::Drained.to_string());
+            return Ok(());
         }
         let others = self.map.nodes.iter().map(|record| record.info.node);
         let others = others.filter(|other| *other != node && self.fit(*other)).count();

@@ -37,7 +37,7 @@ pub enum DirectoryCommand {
     /// A batch of up to [`BATCH_COMMANDS_MAX`] commands that share one map epoch and are accepted or rejected
     /// individually. It cannot contain another batch, the first map, a mode change or a shared configuration.
     All(Vec<DirectoryCommand>),
-    /// Moves all replicas off a node.
+    /// Moves all replicas off a node, until its process ends.
     Drain {
         /// The node to drain.
         node: NodeId,
@@ -51,7 +51,7 @@ pub enum DirectoryCommand {
     },
     /// Opens a plan.
     Open(Proposal),
-    /// Aborts a plan.
+    /// Forgets a plan, although its group may still carry it out. From feature level 10 on, plans are withdrawn instead.
     Abort {
         /// The plan.
         plan: PlanId,
@@ -87,6 +87,15 @@ pub enum DirectoryCommand {
     AutoSplit(Proposal, SplitReason),
     /// Replaces the shared configuration. Rejected unless its version is higher.
     Share(Arc<SharedConfig>),
+    /// Like [`Self::Drain`], but the node's successors inherit the drain until [`Self::Keep`]. It needs feature level 10.
+    DrainUntilKept {
+        /// The node to drain.
+        node: NodeId,
+        /// The node chosen to receive the replicas.
+        heir: Option<NodeId>,
+    },
+    /// Like [`Self::Admit`], for a node that inherits a drain. It needs feature level 10.
+    AdmitDrained(NodeInfo),
 }
 
 /// A proposed reconfiguration. It becomes a plan when the directory assigns it an ID.
@@ -136,6 +145,8 @@ tagged!(DirectoryCommand {
     15 => SetMode { epoch: Plain, mode: Checked(Plain, is_supported) },
     16 => AutoSplit(proposal: Plain, reason: Plain),
     17 => Share(shared: Boxed),
+    18 => DrainUntilKept { node: Plain, heir: Maybe(Plain) },
+    19 => AdmitDrained(info: Plain),
 });
 
 /// A command that is allowed inside a batch. The decoder checks the tag first, which bounds its recursion.
@@ -150,7 +161,7 @@ impl Format<DirectoryCommand> for Batched {
     }
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<DirectoryCommand, DecodeError> {
         match reader.rest().first() {
-            Some(2..=4 | 6..=13 | 16) => DirectoryCommand::decode(reader),
+            Some(2..=4 | 6..=13 | 16 | 18 | 19) => DirectoryCommand::decode(reader),
             _ => Err(DecodeError::Invalid(field)),
         }
     }
@@ -160,6 +171,18 @@ impl DirectoryCommand {
     /// The command that sets the first map, in the oldest format that can express `mode`.
     pub fn found(map: PartitionMap, mode: ClusterMode) -> Self {
         if mode == ClusterMode::default() { Self::Found(map) } else { Self::FoundAt(Box::new(map), mode) }
+    }
+
+    /// Whether the command states what an administrator wants, so that repeating it is a success.
+    pub const fn is_idempotent_order(&self) -> bool {
+        matches!(
+            self,
+            Self::Drain { .. }
+                | Self::DrainUntilKept { .. }
+                | Self::Keep { .. }
+                | Self::Degree { .. }
+                | Self::Set(_)
+        )
     }
 
     /// The command as the body of an entry.

@@ -8,7 +8,9 @@ mod backup_wait;
 mod changes;
 mod leaders;
 mod pending;
+mod preview;
 mod rebalancer;
+mod withdrawals;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -167,7 +169,7 @@ impl Coordinator {
 
     /// The change requests of all open plans, with their recipients. Resend them after every call to [`Self::judge`].
     pub fn messages(&self, directory: &DirectoryMachine) -> Vec<(Vec<NodeId>, ViewMessage)> {
-        changes::messages(directory)
+        self.changes.messages(directory)
     }
 
     /// The open plans, and the reason why further ones are blocked.
@@ -182,7 +184,7 @@ impl Coordinator {
         plans
     }
 
-    /// Dry run: the plans that a command would open or directly cause.
+    /// Dry run: the plans that a command would open or cause.
     ///
     /// # Errors
     /// If the directory would reject the command.
@@ -192,12 +194,20 @@ impl Coordinator {
         health: &SortedMap<NodeId, Health>,
         command: Option<&DirectoryCommand>,
     ) -> Result<Plans, Rejection> {
-        self.changes.foresee(directory, health, &self.rebalancer.for_preview(), command)
+        self.changes.preview(health, self.rebalancer.for_preview()).run(directory.clone(), command)
     }
 
-    /// Notes that an administrator aborted a plan, so that its group avoids the same target nodes for a while.
+    /// Withdraws and returns the plans that contradict an applied command. Acknowledge it only once they have ended.
+    pub fn overrule(&mut self, directory: &DirectoryMachine, command: &DirectoryCommand) -> Vec<PlanId> {
+        let plans = withdrawals::contradicted(directory, command);
+        self.changes.withdraw(&plans);
+        plans
+    }
+
+    /// Withdraws a plan that an administrator aborts. Its group avoids the same target nodes for a while.
     pub fn give_up(&mut self, now: Instant, directory: &DirectoryMachine, plan: PlanId) {
         if let Some(plan) = directory.plans().values().find(|open| open.id == plan) {
+            self.changes.withdraw(&[plan.id]);
             self.changes.avoid(now, directory, plan);
             self.splitter.postpone(now, plan.group);
         }
@@ -281,7 +291,7 @@ impl Coordinator {
             let is_rejected =
                 map.nodes.len() >= NODES_LIMIT || self.is_taken(now, map, &member.info, hold_down);
             if is_unknown && member.health == Health::Alive && !is_rejected {
-                wanted.push(DirectoryCommand::Admit(member.info.clone()));
+                wanted.extend(admission(directory, member));
             }
         }
         self.since.retain(|node, _| map.record(*node).is_some());
@@ -347,7 +357,7 @@ impl Coordinator {
 
     fn is_new(&mut self, now: Instant, command: &DirectoryCommand) -> bool {
         let subject = match command {
-            DirectoryCommand::Admit(info) => Subject::Node(info.node),
+            DirectoryCommand::Admit(info) | DirectoryCommand::AdmitDrained(info) => Subject::Node(info.node),
             DirectoryCommand::Describe(info) => Subject::Description(info.node),
             DirectoryCommand::Decide { node, .. } => Subject::Node(*node),
             DirectoryCommand::Record(report) | DirectoryCommand::Divide { old: report, .. } => {
@@ -361,6 +371,14 @@ impl Coordinator {
         self.proposed.insert(subject, (command.clone(), now));
         true
     }
+}
+
+/// The command that admits a node, once it is known whether the node inherits a drain.
+fn admission(directory: &DirectoryMachine, member: &MemberStatus) -> Option<DirectoryCommand> {
+    let is_drained =
+        directory.has_drained_nodes() && directory.passes_drain_on(member.predecessors.as_ref()?);
+    let info = member.info.clone();
+    Some(if is_drained { DirectoryCommand::AdmitDrained(info) } else { DirectoryCommand::Admit(info) })
 }
 
 /// The gossip members that the directory has removed and that are no longer in the map. They must be told of their

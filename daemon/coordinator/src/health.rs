@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::NodeInfo;
 use haystack_wire::message::health::Fitness;
 
@@ -31,4 +32,6 @@ pub struct MemberStatus {
     pub silence: Duration,
     /// Whether the node has run at the same time as another with its name. If so, it is not that node's replacement.
     pub is_namesake: bool,
+    /// The earlier processes in its state directory, newest first. `None` until the node has introduced itself.
+    pub predecessors: Option<Vec<NodeId>>,
 }

@@ -13,6 +13,7 @@
 //!   command.
 //! - The coordinator's state is not replicated. A successor starts from the directory and new reports.
 //! - Each plan is one view change of one group, and repairs come before rebalancing.
+//! - From feature level 10 on, a plan stays open until the view that it was made for has ended.
 //!
 //! # Where to start
 //!

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
 use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId};
+use haystack_wire::level::Feature;
 use haystack_wire::message::directory::{NODES_LIMIT, NodeInfo, NodeRecord, NodeState, PartitionMap};
 use haystack_wire::message::format::{Checked, Format, Plain};
 use haystack_wire::message::maintenance::ClusterMode;
@@ -23,7 +24,7 @@ pub use super::command::{DirectoryCommand, Proposal};
 pub use super::rejection::Rejection;
 use crate::command::is_supported;
 
-/// How many removed node IDs are remembered to prevent their readmission.
+/// How many removed node IDs are remembered to prevent their readmission, and how many drained ones.
 const GONE_KEPT: usize = 1024;
 
 /// A change in a plan's status.
@@ -55,6 +56,15 @@ impl Effect {
     const fn new(map: bool, verdict: Result<Option<PlanId>, Rejection>) -> Self {
         Self { map, verdict, news: Vec::new(), split_reasons: SortedMap::new() }
     }
+
+    /// Whether the state is as `command` demands after its entry, which had this effect.
+    pub const fn fulfils(&self, command: &DirectoryCommand) -> bool {
+        match self.verdict {
+            Ok(_) => true,
+            Err(Rejection::Unchanged | Rejection::Drained) => command.is_idempotent_order(),
+            Err(_) => false,
+        }
+    }
 }
 
 /// The directory's replicated state.
@@ -75,6 +85,8 @@ pub struct DirectoryMachine {
     last_group: u32,
     mode: ClusterMode,
     shared: Arc<SharedConfig>,
+    /// The nodes that an administrator has drained and not kept, oldest first. They stay here once they are gone.
+    drained: Vec<NodeId>,
 }
 
 /// Whether a command changed the map, and the plan that it opened.
@@ -110,6 +122,21 @@ impl DirectoryMachine {
     pub fn is_gone(&self, node: NodeId) -> bool {
         let record = self.map.as_ref().and_then(|map| map.record(node));
         record.is_some_and(|record| record.state == NodeState::Gone) || self.gone.contains(&node)
+    }
+
+    /// Whether any node could inherit a drain.
+    pub const fn has_drained_nodes(&self) -> bool {
+        !self.drained.is_empty()
+    }
+
+    /// Whether a node inherits a drain from the earlier processes in its state directory, which are given newest first.
+    ///
+    /// The newest one that was ever admitted decides: it has either inherited an older one's drain, or been kept.
+    pub fn passes_drain_on(&self, predecessors: &[NodeId]) -> bool {
+        let is_listed = |node| self.map.as_ref().is_some_and(|map| map.record(node).is_some());
+        let was_admitted =
+            |node: &&NodeId| is_listed(**node) || self.is_gone(**node) || self.drained.contains(node);
+        predecessors.iter().find(was_admitted).is_some_and(|node| self.drained.contains(node))
     }
 
     /// Applies an entry and returns whether the map changed. An invalid entry changes nothing.
@@ -157,6 +184,11 @@ impl DirectoryMachine {
             if map.history > HistoryId::default() {
                 self.pass_numbers();
             }
+            // A recovered directory knows of drains only from its map.
+            if mode.level.has(Feature::LastingDrains) {
+                let draining = map.nodes.iter().filter(|record| record.state == NodeState::Draining);
+                self.drained = draining.map(|record| record.info.node).collect();
+            }
             self.map = Some(map);
             self.mode = mode;
         }
@@ -190,9 +222,15 @@ impl DirectoryMachine {
             DirectoryCommand::SetMode { epoch, mode } => map(self.set_mode(epoch, mode)),
             DirectoryCommand::Share(shared) => self.share(shared).map(|()| (false, None)),
             DirectoryCommand::Admit(info) => map(self.admit(info)),
+            DirectoryCommand::AdmitDrained(info) => {
+                let node = info.node;
+                self.admit(info)?;
+                map(self.drain_until_kept(node, None))
+            }
             DirectoryCommand::Decide { node, state } => map(self.decide(node, state)),
             DirectoryCommand::Describe(info) => map(self.describe(info)),
             DirectoryCommand::Drain { node, heir } => map(self.drain(node, heir)),
+            DirectoryCommand::DrainUntilKept { node, heir } => map(self.drain_until_kept(node, heir)),
             DirectoryCommand::Keep { node } => map(self.keep(node)),
             DirectoryCommand::Degree { degree } => map(self.set_degree(degree)),
             DirectoryCommand::Set(settings) => map(self.set(settings)),
@@ -305,12 +343,16 @@ impl DirectoryMachine {
             put_varint(&mut out, self.last_plan);
             put_varint(&mut out, u64::from(self.last_group));
             // Omit the defaults, as the snapshots of all releases do.
-            let has_shared = self.shared.version > 0;
+            let has_shared = self.shared.version > 0 || self.has_drained_nodes();
             if self.mode != ClusterMode::default() || has_shared {
                 self.mode.encode(&mut out);
             }
             if has_shared {
                 self.shared.encode(&mut out);
+            }
+            if self.has_drained_nodes() {
+                put_varint(&mut out, self.drained.len() as u64);
+                self.drained.iter().for_each(|node| node.encode(&mut out));
             }
         }
         out.freeze()
@@ -346,8 +388,10 @@ impl DirectoryMachine {
         };
         let shared =
             if reader.remaining() > 0 { SharedConfig::decode(&mut reader)?.into() } else { Arc::default() };
+        let count = if reader.remaining() > 0 { reader.size(GONE_KEPT, "drained")? } else { 0 };
+        let drained = (0..count).map(|_| NodeId::decode(&mut reader)).collect::<Result<_, _>>()?;
         reader.finish("directory")?;
-        Ok(Self { map: Some(map), gone, plans, loose, heirs, last_plan, last_group, mode, shared })
+        Ok(Self { map: Some(map), gone, plans, loose, heirs, last_plan, last_group, mode, shared, drained })
     }
 }
 

@@ -11,7 +11,7 @@
 //!
 //! A group has at most one plan, and a repair aborts the group's split. The directory records whichever view the group
 //! decides, planned or not. If a learner fails or its copy stalls for 30 s, the plan is aborted and another node is
-//! tried. A learner that has finished its copy gets longer to catch up.
+//! tried. A learner that has finished its copy gets longer to catch up. `coordinator/withdrawals.rs` aborts the plans.
 
 mod balance;
 mod balancing;
@@ -42,7 +42,7 @@ pub struct Situation<'a> {
     pub directory: &'a DirectoryMachine,
     /// Node health. A node without an entry counts as silent.
     pub health: &'a SortedMap<NodeId, Health>,
-    /// Open plans that make no progress.
+    /// Open plans that make no progress, or are withdrawn.
     pub stuck: &'a SortedSet<PlanId>,
     /// The target nodes of each group's recently stuck plans. These groups are planned last.
     pub avoided: &'a SortedMap<GroupId, SortedSet<NodeId>>,
@@ -170,6 +170,11 @@ fn is_over(situation: &Situation<'_>, survey: &Survey<'_>, now: &Present, plan: 
         return true;
     }
     let mut leavers = now.replicas.iter().filter(|at| !next.contains(at)).peekable();
+    // The replication factor has risen, and the coordinator that applied that order did not last.
+    let is_short = now.group != GroupId::DIRECTORY && next.len() < now.replicas.len().min(now.degree);
+    if is_short && leavers.clone().any(|at| survey.nodes[*at].stays()) {
+        return true;
+    }
     let returned = leavers.peek().is_some() && leavers.all(|at| survey.nodes[*at].stays());
     if returned && matches!(plan.purpose, Purpose::Repair | Purpose::Drain | Purpose::Replace) {
         return true;
@@ -213,6 +218,12 @@ impl Planner<'_> {
                 continue;
             }
             if self.open.contains_key(&now.group) {
+                continue;
+            }
+            // A withdrawal may take long, and the group must not occupy another's place within the limit meanwhile.
+            let plan = self.situation.directory.plans().get(&now.group);
+            if plan.is_some_and(|plan| self.situation.stuck.contains(&plan.id)) {
+                busy = true;
                 continue;
             }
             match self.survey.next_view(now.group, &now.replicas, now.degree) {

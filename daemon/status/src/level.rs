@@ -54,11 +54,8 @@ pub(crate) fn refusal(view: &View, node: &NodeStatus) -> Option<String> {
 /// Why the nodes of this release refuse Redis clients, if the cluster has such nodes and its level is too low for them.
 pub(crate) fn obstacle(view: &View) -> Option<String> {
     let levels = Levels::of(view);
-    // The previous release serves at a lower level, or raises it, unless that may hide keys. If this release adds no level,
-    // only the version tells them apart.
-    let statuses = view.answers.iter().map(|(_, status)| status).chain([&view.base]);
-    let has_this_release = !Level::OLDEST.includes(levels.newest)
-        || statuses.map(|status| &status.version).any(|version| version == env!("CARGO_PKG_VERSION"));
+    // The previous release serves at a lower level, or raises it, unless that may hide keys.
+    let has_this_release = !Level::OLDEST.includes(levels.newest);
     let is_refused = has_this_release || levels.current.may_hide_keys();
     levels.current.obstacle().filter(|_| !view.groups.is_empty() && is_refused)
 }

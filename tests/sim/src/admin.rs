@@ -15,7 +15,7 @@ use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::maintenance::Maintenance;
-use haystack_wire::message::plan::{Order, Settings};
+use haystack_wire::message::plan::{Order, PlanId, Settings};
 use haystack_wire::message::shared::{Change, UserEntry};
 use haystack_wire::unlisted_variant;
 
@@ -35,7 +35,7 @@ const PARTITIONS_MAX: usize = 20;
 /// The name of a request in the coverage table.
 const fn name(order: &Order) -> &'static str {
     match order {
-        Order::Drain { .. } => "drain",
+        Order::Drain { .. } | Order::Leave { .. } => "drain",
         Order::Keep { .. } => "keep",
         Order::Remove { .. } => "remove",
         Order::Replace { .. } => "replace",
@@ -57,6 +57,8 @@ struct PendingRequest {
     dry: bool,
     /// The number of commands that the directory had applied when the request was sent.
     since: usize,
+    /// The plan that had been opened last.
+    latest_plan: PlanId,
 }
 
 pub(crate) struct Administrator {
@@ -169,7 +171,9 @@ impl Administrator {
         let due = clock.at(now + TIMEOUT);
         if let Ok(id) = self.core.submit(clock.at(now), Request::admin(AdminTarget::Any, request), due) {
             *record.orders.entry(("orders.sent", name(&order))).or_default() += 1;
-            self.asked = Some(PendingRequest { id, order, dry, since: record.references.commands().len() });
+            let since = record.references.commands().len();
+            let latest_plan = record.references.orders.latest();
+            self.asked = Some(PendingRequest { id, order, dry, since, latest_plan });
         }
     }
 
@@ -235,13 +239,17 @@ impl Administrator {
                     AdminReply::Done(word) => {
                         let carried_out = &record.references.commands()[asked.since..];
                         let done = carried_out.iter().any(|command| is_of(&asked.order, command));
-                        let by_message = matches!(asked.order, Order::Lead { .. } | Order::Rebalance);
+                        let by_message = matches!(
+                            asked.order,
+                            Order::Lead { .. } | Order::Rebalance | Order::Abort { .. }
+                        );
                         ensure!(
                             !asked.dry && (done || by_message),
                             Definite,
                             "{who} got Done for {:?}, which was not applied: {word}",
                             asked.order
                         );
+                        record.references.orders.check_done(&asked.order, asked.latest_plan)?;
                         "orders.done"
                     }
                     AdminReply::Refused(_) | AdminReply::Again(_) => "orders.refused",
@@ -279,19 +287,24 @@ fn settings(dice: &mut Dice, map: &PartitionMap) -> Settings {
 /// Whether `command` is the directory command that implements `order`.
 fn is_of(order: &Order, command: &DirectoryCommand) -> bool {
     match (order, command) {
-        (Order::Drain { node }, DirectoryCommand::Drain { node: drained, heir: None }) => node == drained,
+        (
+            Order::Drain { node },
+            DirectoryCommand::Drain { node: drained, heir: None }
+            | DirectoryCommand::DrainUntilKept { node: drained, heir: None },
+        ) => node == drained,
         (Order::Keep { node }, DirectoryCommand::Keep { node: kept }) => node == kept,
         (Order::Remove { node, .. }, DirectoryCommand::Decide { node: gone, state: NodeState::Gone }) => {
             node == gone
         }
-        (Order::Replace { old, new }, DirectoryCommand::Drain { node, heir: Some(heir) }) => {
-            old == node && new == heir
-        }
+        (
+            Order::Replace { old, new },
+            DirectoryCommand::Drain { node, heir: Some(heir) }
+            | DirectoryCommand::DrainUntilKept { node, heir: Some(heir) },
+        ) => old == node && new == heir,
         (Order::Degree { degree }, DirectoryCommand::Degree { degree: decided }) => degree == decided,
         (Order::Split { group }, DirectoryCommand::Open(Proposal { group: divided, split, .. })) => {
             group == divided && split.is_some()
         }
-        (Order::Abort { plan }, DirectoryCommand::Abort { plan: aborted }) => plan == aborted,
         (Order::Set(settings), DirectoryCommand::Set(decided)) => settings == decided,
         _ => false,
     }

@@ -8,6 +8,7 @@ pub(crate) mod maps;
 pub(crate) mod medium;
 pub(crate) mod mirrors;
 pub(crate) mod model;
+pub(crate) mod orders;
 pub(crate) mod reference;
 pub(crate) mod references;
 pub(crate) mod replica;

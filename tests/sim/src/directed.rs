@@ -26,8 +26,8 @@ use crate::lab::redis::{
 };
 use crate::lab::sites::promotion;
 use crate::lab::{
-    copies, durable, emptying, forwarding, health, large, levels, placement, reinstalls, shared, sites,
-    splits,
+    copies, durable, emptying, forwarding, health, large, levels, orders, placement, reinstalls, shared,
+    sites, splits,
 };
 
 /// A schedule with a name.
@@ -113,6 +113,11 @@ table! {
         LeaseCheckedEarly => once(leases::a_read_after_standing_still),
         LeaseLengthened => once(leases::a_lease_that_is_lengthened),
         RepairIgnoresHost => over_seeds(placement::a_host_that_fails_whole),
+        OrderKeepsPlans => in_both_modes(orders::a_replication_factor_that_is_corrected),
+        WithdrawalUnawaited => in_both_modes(orders::a_move_that_is_aborted),
+        DrainForgotten => in_both_modes(orders::a_drained_host_that_reboots),
+        ChangeUnconfirmed => in_both_modes(orders::a_change_that_timed_out),
+        NeedlessChangeUnlogged => in_both_modes(orders::a_change_that_is_taken_back),
         NoHysteresis => with_seed_0(placement::sizes_that_fluctuate),
         SymptomIgnored => in_both_modes(health::a_host_that_loses_packets),
         SymptomIgnored => in_both_modes(health::a_host_with_delay),

@@ -13,6 +13,7 @@ pub(crate) mod levels;
 #[cfg(test)]
 mod memory;
 pub(crate) mod operations;
+pub(crate) mod orders;
 pub(crate) mod placement;
 pub(crate) mod redis;
 pub(crate) mod reinstalls;
@@ -79,10 +80,15 @@ pub(crate) fn start(seed: u64, scenario: Scenario, mutations: Mutations) -> Resu
 }
 
 fn submit_order(sim: &mut Cluster, order: &Order) -> Check {
+    submit_order_to(sim, AdminTarget::Any, order)
+}
+
+fn submit_order_to(sim: &mut Cluster, target: AdminTarget, order: &Order) -> Check {
+    let latest_plan = sim.world.record.references.orders.latest();
     let request = AdminRequest::Order { order: order.clone(), dry: false };
-    let is_done = submit_request(sim, AdminTarget::Any, &request)?;
+    let is_done = submit_request(sim, target, &request)?;
     ensure!(is_done, Live, "{order:?} is refused: {}", sim.world);
-    Ok(())
+    sim.world.record.references.orders.check_done(order, latest_plan)
 }
 
 /// Retries an admin request until it is done or refused, and returns whether it was done.

@@ -10,6 +10,7 @@ use haystack_wire::frame::Class;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
 use haystack_wire::link::{Age, Endpoint, LinkId};
 use haystack_wire::message::ClientMessage;
+use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::{NodeRecord, NodeState, PartitionMap};
 use haystack_wire::unlisted_variant;
@@ -343,6 +344,13 @@ impl Servers {
             Ok(()) => Asking::Asked(now + ASK_SILENT_AGAIN),
             Err(_) => Asking::At(now + ASK_AGAIN),
         };
+    }
+
+    /// Tells the daemon on `link` that the admin request `id` is still awaited.
+    pub(super) fn confirm_change(&mut self, now: Instant, link: LinkId, id: u64) {
+        let message = encode_whole(&ClientMessage::Admin { id, request: AdminRequest::Confirm });
+        // The coordinator refuses a change whose confirmation does not arrive.
+        let _ = self.endpoint.send(now, link, Class::Client, message);
     }
 
     /// Asks the connected daemons for a newer partition map.

@@ -188,6 +188,12 @@ impl Endpoint {
         self.link_mut(link)?.path.as_deref_mut()?.rtt.take_recent_min()
     }
 
+    /// The highest feature level that both ends have announced, while the link is established.
+    pub fn common_level(&self, link: LinkId) -> Option<u32> {
+        let remote = self.link(link)?.path.as_deref()?.agreed.level?;
+        Some(remote.get().min(self.config.limits.levels?.latest))
+    }
+
     /// What is known about the other end.
     pub fn remote(&self, link: LinkId) -> Option<Remote> {
         let link = self.link(link)?;

@@ -289,6 +289,7 @@ impl Endpoint {
             tx,
             rx,
             reset_token: parameters.reset_token,
+            level: parameters.levels.and_then(|levels| levels.latest.try_into().ok()),
         };
         let mut path = Box::new(Path::new(now, agreed, self.config.limits.congestion));
         // A PING completes the handshake even if there is no data to send.

@@ -1,6 +1,7 @@
 //! One association: keys, connection ids, packet numbers, and what is known of the path.
 
 use core::fmt;
+use core::num::NonZeroU32;
 use std::net::SocketAddr;
 
 use haystack_base::time::{Duration, Instant};
@@ -66,6 +67,8 @@ pub(super) struct Agreed {
     pub(super) tx: Sealer,
     pub(super) rx: Sealer,
     pub(super) reset_token: Option<ResetToken>,
+    /// The highest feature level that the remote has announced.
+    pub(super) level: Option<NonZeroU32>,
 }
 
 /// An association and the state of its path.

@@ -133,6 +133,7 @@ impl Endpoint {
             tx,
             rx,
             reset_token: parameters.reset_token,
+            level: parameters.levels.and_then(|levels| levels.latest.try_into().ok()),
         };
         let half = HalfOpen {
             agreed,

@@ -95,6 +95,8 @@ pub enum AdminRequest {
     Settings,
     /// Lets a restarted daemon of the main site serve, although it has not heard from the other site.
     Resume,
+    /// Answers [`AdminReply::Confirm`], under the ID of the request that it confirms. The client library sends it by itself.
+    Confirm,
 }
 
 /// How every release begins the refusal that lasts only until the directory has a majority again.
@@ -120,6 +122,9 @@ pub enum AdminReply {
     Unknown(String),
     /// Nothing was done because of a transient condition, such as a change of coordinator. Retry shortly.
     Again(String),
+    /// The coordinator asks whether the sender of a change still awaits it. The final reply follows [`AdminRequest::Confirm`].
+    /// The client library answers by itself, and never returns this reply. It needs feature level 10.
+    Confirm,
 }
 
 /// A cluster event that one daemon observed.
@@ -375,6 +380,7 @@ tagged!(AdminRequest {
     6 => Settings,
     7 => Recover { group: Plain, history: Plain },
     8 => Resume,
+    9 => Confirm,
 });
 
 tagged!(AdminReply {
@@ -386,6 +392,7 @@ tagged!(AdminReply {
     6 => Settings(settings: Plain),
     7 => Unknown(why: Text(TEXT_LIMIT)),
     8 => Again(why: Text(TEXT_LIMIT)),
+    9 => Confirm,
 });
 
 /// Minimum encoded size of an [`EventRecord`].

@@ -82,7 +82,7 @@ pub struct Plans {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Order {
-    /// Move all replicas off a node, then remove it.
+    /// Move all replicas off a node, and give it none until [`Self::Keep`], even if it restarts.
     Drain {
         /// The node.
         node: NodeId,
@@ -132,6 +132,11 @@ pub enum Order {
     },
     /// Replace the cluster settings.
     Set(Settings),
+    /// Like [`Self::Drain`], but only until the node's process ends. It needs feature level 10.
+    Leave {
+        /// The node.
+        node: NodeId,
+    },
 }
 
 const REPLICAS: Many<Plain> = Many::of(REPLICAS_LIMIT, 16, Plain);
@@ -171,4 +176,5 @@ tagged!(Order {
     8 => Lead { group: Plain, node: Plain },
     9 => Abort { plan: Plain },
     10 => Set(settings: Plain),
+    11 => Leave { node: Plain },
 });

@@ -121,6 +121,19 @@ mutations! {
         /// Rebalancing acts on every difference between nodes, however small.
         NoHysteresis,
     }
+    /// Mutations of the rule that the last order holds.
+    ORDERS {
+        /// An order leaves the plans that it contradicts to the planner.
+        OrderKeepsPlans,
+        /// An abort is acknowledged before its plan has ended.
+        WithdrawalUnawaited,
+        /// A drained node that restarts gets replicas again.
+        DrainForgotten,
+        /// The coordinator decides a change that its sender no longer awaits.
+        ChangeUnconfirmed,
+        /// A change of the mode that looks needless is acknowledged without a log entry.
+        NeedlessChangeUnlogged,
+    }
     /// Mutations of the judgement of health.
     HEALTH {
         /// A node never finds itself impaired.

@@ -1,17 +1,20 @@
-//! Opens, tracks and aborts the coordinator's reconfiguration plans.
+//! Opens, tracks and withdraws the coordinator's reconfiguration plans.
 
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId, Slot};
+use haystack_wire::level::Feature;
 use haystack_wire::message::directory::{GROUPS_LIMIT, NodeState, PartitionMap};
-use haystack_wire::message::plan::{Plan, PlanId, PlanStatus, Plans, Settings};
-use haystack_wire::message::view::{Change, Division, GroupReport, ViewMessage};
+use haystack_wire::message::plan::{Plan, PlanId, PlanStatus, Plans};
+use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::sorted::{SortedMap, SortedSet};
 
+use super::preview::Preview;
 use super::rebalancer::Rebalancer;
+use super::withdrawals::{request_against, request_for};
 use super::{Health, PROPOSED_AGAIN};
-use crate::machine::{DirectoryCommand, DirectoryMachine, News, Proposal, Rejection};
+use crate::machine::{DirectoryCommand, DirectoryMachine};
 use crate::planner::{self, Balancing, Calm, Intent, Situation};
 
 /// Rebalancing starts once the node table is unchanged for this long, so that nodes joining together are handled
@@ -45,7 +48,7 @@ struct Basis {
     epoch: Epoch,
     plans: Vec<PlanId>,
     health: SortedMap<NodeId, Health>,
-    stuck: SortedSet<PlanId>,
+    withdrawn: SortedSet<PlanId>,
     avoided: SortedMap<GroupId, SortedSet<NodeId>>,
     calm: Calm,
     balancing: Balancing,
@@ -57,6 +60,8 @@ pub(super) struct Changes {
     /// Each group's latest report, until the map reflects it.
     reports: SortedMap<GroupId, GroupReport>,
     followed: SortedMap<PlanId, PlanProgress>,
+    /// The open plans whose groups are asked to keep their voters instead.
+    withdrawn: SortedSet<PlanId>,
     avoided: SortedMap<GroupId, (SortedSet<NodeId>, Instant)>,
     /// The node states, and when they last changed.
     table: Option<(Vec<(NodeId, NodeState)>, Instant)>,
@@ -148,7 +153,7 @@ impl Changes {
         })
     }
 
-    /// Commands that open or abort plans.
+    /// Withdraws obsolete plans, and returns the commands that open new ones.
     pub(super) fn judge(
         &mut self,
         now: Instant,
@@ -157,29 +162,28 @@ impl Changes {
         rebalancer: &mut Rebalancer,
     ) -> Vec<DirectoryCommand> {
         let Some(map) = directory.map() else { return Vec::new() };
-        let stuck = self.follow(now, directory);
+        self.follow(now, directory);
         self.avoided.retain(|_, (_, since)| now.saturating_since(*since) < AVOIDED_FOR);
         let mut basis = Basis {
             epoch: map.epoch,
             plans: directory.plans().values().map(|plan| plan.id).collect(),
             health,
-            stuck,
-            avoided: self.avoided.iter().map(|(group, (nodes, _))| (*group, nodes.clone())).collect(),
+            withdrawn: self.withdrawn.clone(),
+            avoided: self.avoided_nodes(),
             calm: self.calm(now, map),
             balancing: rebalancer.balancing().clone(),
         };
         if let Some((before, intent, at)) = &self.judged
             && *before == basis
+            && (intent.abort.is_empty() && intent.open.is_empty()
+                || now.saturating_since(*at) < PROPOSED_AGAIN)
         {
-            let idle = intent.abort.is_empty() && intent.open.is_empty();
-            if idle || now.saturating_since(*at) < PROPOSED_AGAIN {
-                return Vec::new();
-            }
+            return Vec::new();
         }
-        let intent = planner::plan(&Situation {
+        let mut intent = planner::plan(&Situation {
             directory,
             health: &basis.health,
-            stuck: &basis.stuck,
+            stuck: &basis.withdrawn,
             avoided: &basis.avoided,
             calm: basis.calm,
             balancing: &basis.balancing,
@@ -196,28 +200,34 @@ impl Changes {
         {
             self.hurried = false;
         }
-        let aborts = intent.abort.iter().map(|plan| DirectoryCommand::Abort { plan: *plan });
-        let commands = aborts.chain(intent.open.iter().cloned().map(DirectoryCommand::Open)).collect();
+        self.withdraw(&intent.abort);
+        let mut commands = Vec::new();
+        if directory.mode().level.has(Feature::WithdrawnPlans) {
+            // The group of a withdrawn plan is planned again in its next view.
+            intent.open.retain(|proposal| !directory.plans().contains_key(&proposal.group));
+        } else {
+            // A leader of the previous release would never end the view, so the plan can only be forgotten.
+            commands.extend(intent.abort.iter().map(|plan| DirectoryCommand::Abort { plan: *plan }));
+        }
+        commands.extend(intent.open.iter().cloned().map(DirectoryCommand::Open));
         self.judged = Some((basis, intent, now));
         commands
     }
 
-    /// Tracks the progress of the open plans. Returns the stuck plans, and makes their groups avoid the target nodes.
-    fn follow(&mut self, now: Instant, directory: &DirectoryMachine) -> SortedSet<PlanId> {
+    /// Tracks the progress of the open plans. Withdraws the stuck ones, and makes their groups avoid the target nodes.
+    fn follow(&mut self, now: Instant, directory: &DirectoryMachine) {
         let open: SortedMap<PlanId, &Plan> = directory.plans().values().map(|plan| (plan.id, plan)).collect();
         self.followed.retain(|plan, _| open.contains_key(plan));
-        let mut stuck = SortedSet::new();
+        self.withdrawn.retain(|plan| open.contains_key(plan));
         for (id, plan) in open {
             let fresh = PlanProgress { since: now, moved: now, copied: 0, total: 0, anew: 0 };
             let followed = self.followed.entry(id).or_insert(fresh);
             // A split copies nothing and has no alternative target, so it is never stuck.
-            if plan.split.is_some() || now.saturating_since(followed.moved) < STUCK_AFTER {
-                continue;
+            let is_stuck = plan.split.is_none() && now.saturating_since(followed.moved) >= STUCK_AFTER;
+            if is_stuck && self.withdrawn.insert(id) {
+                self.avoid(now, directory, plan);
             }
-            stuck.insert(id);
-            self.avoid(now, directory, plan);
         }
-        stuck
     }
 
     /// Makes the plan's group avoid its target nodes for [`AVOIDED_FOR`].
@@ -229,50 +239,35 @@ impl Changes {
         avoided.1 = now;
     }
 
-    /// Dry run of a command, assuming stable membership.
-    pub(super) fn foresee(
-        &self,
-        directory: &DirectoryMachine,
-        health: &SortedMap<NodeId, Health>,
-        balancing: &Balancing,
-        command: Option<&DirectoryCommand>,
-    ) -> Result<Plans, Rejection> {
-        let mut after = directory.clone();
-        let mut plans = Vec::new();
-        if let Some(command) = command {
-            let effect = after.execute(&command.to_bytes());
-            effect.verdict?;
-            plans.extend(effect.news.into_iter().filter_map(|news| match news {
-                News::Opened(plan) => Some(plan),
-                News::Done(_) | News::Aborted(_) => None,
-            }));
-        }
-        // Lift the concurrency limit so that all resulting plans are shown.
-        if let Some(map) = after.map() {
-            let most = Settings { max_concurrent_repairs: u32::MAX, ..map.settings };
-            after.execute(&DirectoryCommand::Set(most).to_bytes());
-        }
-        let avoided = self.avoided.iter().map(|(group, (nodes, _))| (*group, nodes.clone())).collect();
-        let nobody = SortedSet::new();
-        let situation = Situation {
-            directory: &after,
-            health,
-            stuck: &nobody,
-            avoided: &avoided,
-            calm: Calm::Short,
-            balancing,
+    /// Withdraws open plans.
+    pub(super) fn withdraw(&mut self, plans: &[PlanId]) {
+        self.withdrawn.extend(plans.iter().copied());
+    }
+
+    /// The change request for each open plan, addressed to all current voters since any of them may lead.
+    pub(super) fn messages(&self, directory: &DirectoryMachine) -> Vec<(Vec<NodeId>, ViewMessage)> {
+        let ask = |plan: &Plan| {
+            let voters = directory.map()?.replicas_of(plan.group)?;
+            let change = if self.withdrawn.contains(&plan.id) {
+                request_against(plan, voters)
+            } else {
+                request_for(plan)
+            };
+            Some((voters.to_vec(), ViewMessage::Change { change, relayed: false }))
         };
-        let intent = planner::plan(&situation);
-        plans.extend(intent.open.into_iter().map(|Proposal { group, view, replicas, purpose, .. }| Plan {
-            id: PlanId::default(),
-            group,
-            view,
-            replicas,
-            purpose,
-            split: None,
-        }));
-        let plans = plans.iter().map(|plan| self.status(Instant::ZERO, directory, plan)).collect();
-        Ok(Plans { plans, held_up: intent.held_up })
+        directory.plans().values().filter_map(ask).collect()
+    }
+
+    pub(super) fn preview<'a>(
+        &self,
+        health: &'a SortedMap<NodeId, Health>,
+        balancing: Balancing,
+    ) -> Preview<'a> {
+        Preview { health, avoided: self.avoided_nodes(), withdrawn: self.withdrawn.clone(), balancing }
+    }
+
+    fn avoided_nodes(&self) -> SortedMap<GroupId, SortedSet<NodeId>> {
+        self.avoided.iter().map(|(group, (nodes, _))| (*group, nodes.clone())).collect()
     }
 
     fn calm(&mut self, now: Instant, map: &PartitionMap) -> Calm {
@@ -300,7 +295,20 @@ impl Changes {
         plans.sort_by_key(|status| status.plan.id);
         let held_up = self.judged.as_ref().map(|(_, intent, _)| intent.held_up.clone());
         let held_up = held_up.filter(|why| !why.is_empty()).into_iter().chain(self.copied_anew(directory));
+        let held_up = held_up.chain(self.unconfirmed_withdrawals(directory));
         Plans { plans, held_up: held_up.collect::<Vec<_>>().join("; ") }
+    }
+
+    /// Names the groups that have yet to end the view of a withdrawn plan.
+    fn unconfirmed_withdrawals(&self, directory: &DirectoryMachine) -> Option<String> {
+        let withdrawn = directory.plans().values().filter(|plan| self.withdrawn.contains(&plan.id));
+        let groups = Vec::from_iter(withdrawn.map(|plan| plan.group));
+        (!groups.is_empty()).then(|| {
+            format!(
+                "aborting the plan for {}, which needs a majority of the present replicas",
+                planner::groups(&groups)
+            )
+        })
     }
 
     /// A warning, with the remedy, about copies that keep restarting.
@@ -328,20 +336,4 @@ impl Changes {
             total: followed.map_or(0, |known| known.total),
         }
     }
-}
-
-/// The change request for each open plan, addressed to all current voters since any of them may lead.
-pub(super) fn messages(directory: &DirectoryMachine) -> Vec<(Vec<NodeId>, ViewMessage)> {
-    let ask = |plan: &Plan| {
-        let to = directory.map()?.replicas_of(plan.group)?.to_vec();
-        let change = Change {
-            plan: plan.id,
-            group: plan.group,
-            view: plan.view,
-            replicas: plan.replicas.clone(),
-            division: plan.split.as_ref().map(|new| Division { at: new.first, new: new.group }),
-        };
-        Some((to, ViewMessage::Change { change, relayed: false }))
-    };
-    directory.plans().values().filter_map(ask).collect()
 }

@@ -26,8 +26,7 @@ pub(super) fn describe(map: &PartitionMap, silent: &SortedMap<NodeId, Duration>)
         "repairs are paused. Start it, or run `haystackctl config set pause_repairs no`".to_owned()
     } else if has_spare {
         format!(
-            "the repair of its replicas starts within {} (`repair_after`). Start it, or run `haystackctl remove {name}` if \
-             it is permanently lost",
+            "the repair of its replicas starts within {} (`repair_after`), unless you start it",
             rounded_up(*left)
         )
     } else {

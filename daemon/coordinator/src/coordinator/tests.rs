@@ -1,11 +1,14 @@
+mod orders;
 mod placement;
 mod splits;
 
 use std::net::SocketAddr;
 
 use haystack_wire::ids::{HistoryId, Slot, ViewId};
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::health::Fitness;
+use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{Purpose, Settings};
 use haystack_wire::message::view::Progress;
 use haystack_wire::sorted::SortedMap;
@@ -26,10 +29,39 @@ struct Fixture {
     proposed: Vec<DirectoryCommand>,
     /// Whether proposed commands are applied.
     decides: bool,
+    /// Whether the groups end the views of withdrawn plans.
+    ends_views: bool,
+}
+
+/// Ends the views of the withdrawn plans, which takes their groups no time.
+fn end_views(coordinator: &Coordinator, directory: &mut DirectoryMachine) {
+    for (voters, message) in coordinator.messages(directory) {
+        let ViewMessage::Change { change, .. } = message else { panic!("{message:?}") };
+        if change.replicas == voters && change.division.is_none() {
+            let slots = directory.map().unwrap().partition(change.group).map(|partition| partition.slots());
+            let view = ViewId(change.view.0 + 1);
+            let report = GroupReport {
+                group: change.group,
+                history: HistoryId(0),
+                view,
+                replicas: voters,
+                slots,
+                progress: None,
+            };
+            assert!(directory.apply(&DirectoryCommand::Record(report).to_bytes()));
+        }
+    }
 }
 
 const fn member(info: NodeInfo, health: Health) -> MemberStatus {
-    MemberStatus { info, health, fitness: Fitness::Fit, silence: Duration::ZERO, is_namesake: false }
+    MemberStatus {
+        info,
+        health,
+        fitness: Fitness::Fit,
+        silence: Duration::ZERO,
+        is_namesake: false,
+        predecessors: None,
+    }
 }
 
 impl Fixture {
@@ -41,7 +73,11 @@ impl Fixture {
             members: SortedMap::new(),
             proposed: Vec::new(),
             decides: true,
+            ends_views: true,
         };
+        let epoch = fixture.directory.map().unwrap().epoch;
+        let mode = ClusterMode { level: Level::LATEST, ..ClusterMode::default() };
+        assert!(fixture.directory.apply(&DirectoryCommand::SetMode { epoch, mode }.to_bytes()));
         (1..=3).for_each(|number| fixture.see(number, Health::Alive));
         fixture
     }
@@ -60,6 +96,9 @@ impl Fixture {
                     self.directory.apply(&command.to_bytes());
                 }
                 self.proposed.push(command);
+            }
+            if self.ends_views {
+                end_views(&self.coordinator, &mut self.directory);
             }
         }
     }
@@ -398,7 +437,8 @@ fn joined_nodes_get_replicas_once_membership_is_stable() {
 fn only_a_stuck_plan_is_retried_with_another_node() {
     let mut fixture = spare();
     fixture.see(1, Health::Ended);
-    fixture.pass(2 * TICK);
+    // The directory's repair follows the withdrawal of its plan to grow.
+    fixture.pass(3 * TICK);
     let first: Vec<Proposal> = opened(&fixture).into_iter().cloned().collect();
     assert!(first.len() >= 5, "four partitions and the directory: {first:?}");
     for copied in 1..100 {
@@ -478,7 +518,8 @@ fn pending_split_does_not_block_repairs() {
     fixture.pass(Duration::from_secs(120));
     assert!(fixture.directory.plans().contains_key(&group), "the split must stay open");
     fixture.see(1, Health::Ended);
-    fixture.pass(2 * TICK);
+    // The node is removed, the split is withdrawn, and the repair is planned.
+    fixture.pass(3 * TICK);
     assert!(
         opened(&fixture)
             .iter()

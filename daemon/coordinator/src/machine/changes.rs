@@ -8,7 +8,7 @@ use haystack_wire::message::plan::{Plan, PlanId, Purpose, Settings};
 use haystack_wire::message::view::GroupReport;
 use haystack_wire::sorted::SortedSet;
 
-use super::{DirectoryMachine, News, Proposal, Rejection, named};
+use super::{DirectoryMachine, GONE_KEPT, News, Proposal, Rejection, named};
 use crate::history;
 
 /// Whether a node in this state may hold replicas.
@@ -46,6 +46,18 @@ impl DirectoryMachine {
         Ok(())
     }
 
+    pub(super) fn drain_until_kept(&mut self, node: NodeId, target: Option<NodeId>) -> Result<(), Rejection> {
+        let is_new = !self.drained.contains(&node);
+        match self.drain(node, target) {
+            // The node was only leaving so far.
+            Err(Rejection::Drained) if is_new => {}
+            verdict => verdict?,
+        }
+        self.drained.extend(is_new.then_some(node));
+        self.drained.drain(..self.drained.len().saturating_sub(GONE_KEPT));
+        Ok(())
+    }
+
     pub(super) fn keep(&mut self, node: NodeId) -> Result<(), Rejection> {
         let record = self.row(node)?;
         if record.state != NodeState::Draining {
@@ -54,6 +66,7 @@ impl DirectoryMachine {
         // Assume that the node is up. If it is silent, the coordinator will mark it suspect.
         record.state = NodeState::Up;
         self.heirs.remove(&node);
+        self.drained.retain(|other| *other != node);
         Ok(())
     }
 
@@ -223,8 +236,7 @@ impl DirectoryMachine {
         // Any plan was made for the placement that this report replaces, and so ends, whether or not it was followed.
         self.loose.remove(&group);
         if let Some(plan) = self.plans.remove(&group) {
-            let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<SortedSet<_>>();
-            let fits = || plan.view < report.view && set(&plan.replicas) == set(&report.replicas);
+            let fits = || plan.view < report.view && plan.replicas == report.replicas;
             let done = if plan.split.is_some() { divided } else { fits() };
             news.push(if done { News::Done(plan) } else { News::Aborted(plan) });
         }

@@ -189,10 +189,10 @@ impl Reconfiguration {
             // coordinator, since the group's log decides the stop-sign.
             return;
         }
-        let differs = change.replicas != replica.replicas() || change.division.is_some();
         // A node that is listed twice would count twice towards the next view's majority.
         let distinct = change.replicas.iter().collect::<BTreeSet<_>>().len() == change.replicas.len();
-        let is_valid = differs && distinct && !change.replicas.is_empty();
+        // The same voters are valid: the coordinator asks for them to withdraw a plan.
+        let is_valid = distinct && !change.replicas.is_empty();
         // A view has one stop-sign. Once that is in the log, no other change can replace it here.
         if is_valid
             && replica.leads()

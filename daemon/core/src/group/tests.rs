@@ -230,7 +230,7 @@ fn view_change_needs_the_current_view_and_a_valid_new_voter_set() {
         alone.group.reconfiguration.is_reconfiguring(&alone.group.replica)
     };
     assert!(!begins(ViewId(view.0 + 1), &[me, other]));
-    assert!(!begins(view, &[]) && !begins(view, &[other, other]) && !begins(view, &[me]));
+    assert!(!begins(view, &[]) && !begins(view, &[other, other]));
     assert!(begins(view, &[me, other]));
 }
 

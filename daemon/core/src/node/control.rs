@@ -227,7 +227,10 @@ impl Control {
                 None
             }
             AdminRequest::AbandonOldData => to_reply(self.cluster.abandon(cx)),
-            AdminRequest::Order { .. } | AdminRequest::Plans | AdminRequest::Settings => {
+            AdminRequest::Order { .. }
+            | AdminRequest::Confirm
+            | AdminRequest::Plans
+            | AdminRequest::Settings => {
                 self.submit(cx, Caller::Client { link, id }, Request::Admin(request));
                 None
             }
@@ -395,7 +398,8 @@ impl Control {
             Out::Report(report) => self.cluster.send_to_coordinator(cx, report),
             Out::Directory { index, body, effect } => {
                 self.cluster.review_shared(cx);
-                self.admin.handle_applied(cx, index, &body, &effect);
+                let withdrawn = self.coordinator.overrule(cx, &self.cluster, &body, &effect);
+                self.admin.handle_applied(cx, index, &body, &effect, withdrawn);
                 self.coordinator.handle_applied(now, &mut self.cluster, effect);
             }
             Out::Applied(group, entry) => return self.cluster.events().emit(Event::Applied(group, entry)),

@@ -166,7 +166,8 @@ impl Router {
                     AdminRequest::Order { .. }
                     | AdminRequest::AbandonOldData
                     | AdminRequest::Recover { .. }
-                    | AdminRequest::Resume,
+                    | AdminRequest::Resume
+                    | AdminRequest::Confirm,
             }
             | ClientMessage::Maintain { id, .. }
             | ClientMessage::SetMode { id, .. }

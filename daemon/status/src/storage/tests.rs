@@ -186,8 +186,7 @@ fn a_level_below_the_oldest_is_a_problem_once_a_node_has_this_release() {
     let old = Condition::healthy(Level::OLDEST);
     for (level, remedy) in [(3, "run `haystackctl upgrade finalize`"), (8, "the nodes raise it")] {
         assert_eq!(judge(&with(level, &[old, old, old])).health == Health::Ok, level == 8);
-        let mut view = with(level, &[old, old, old]);
-        env!("CARGO_PKG_VERSION").clone_into(&mut view.base.version);
+        let view = with(level, &[old, Condition::healthy(Level::LATEST), old]);
         for problems in [judge(&view).problems, missing(&view), before_restart(&view, &Plans::default())] {
             assert_matches!(&problems[..], [problem] if problem.contains(remedy), "{problems:?}");
         }

@@ -57,7 +57,7 @@ impl Change {
         let without = |node, heir| Self { leaving: Some(node), heir, degree: Some(present) };
         let has_spare = |node| eligible(view).filter(|other| *other != node).count() >= present;
         match *order {
-            Order::Drain { node } => has_spare(node).then(|| without(node, None)),
+            Order::Drain { node } | Order::Leave { node } => has_spare(node).then(|| without(node, None)),
             Order::Remove { node, .. } => (!view.row(node)?.up).then(|| without(node, None)),
             // The coordinator accepts a replacement even while another node does not answer.
             Order::Replace { old, new } => {

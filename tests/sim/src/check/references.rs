@@ -7,6 +7,7 @@ use haystack_core::directory::machine::{DirectoryCommand, DirectoryMachine, News
 use haystack_core::group::first_view;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
+use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::broadcast::EntryKind;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
@@ -15,6 +16,7 @@ use haystack_wire::message::view::{StopSign, ViewStart};
 use haystack_wire::slot::slot_of;
 
 use super::model::{Changed, Commit, Eviction, large};
+use super::orders::Orders;
 use super::reference::{Applied, ReferenceLog};
 use super::views::Tally;
 use super::{Check, ensure, hosts};
@@ -27,10 +29,11 @@ pub(crate) struct ReferenceLogs {
     views: BTreeMap<GroupId, Tally>,
     /// The state that results from the directory's log.
     directory: DirectoryMachine,
-    /// The directory commands that changed its state, in log order.
+    /// The directory commands that were fulfilled, in log order.
     commands: Vec<DirectoryCommand>,
     /// The replication factor at the time when each plan was created.
     degrees: BTreeMap<PlanId, u32>,
+    pub(crate) orders: Orders,
     /// Every partition map that the directory produced.
     maps: BTreeMap<Epoch, PartitionMap>,
     news: News,
@@ -78,6 +81,7 @@ impl ReferenceLogs {
                 return Ok(());
             };
             reference.ended(who, entry.index, &sign)?;
+            self.orders.note_stop_sign(&sign);
             if let Some(division) = sign.division {
                 let half = reference.split(entry.index, division);
                 let twice = self.groups.insert(division.new, half).is_some();
@@ -93,8 +97,8 @@ impl ReferenceLogs {
     fn apply_to_directory(&mut self, who: &str, body: &Bytes) -> Check {
         let before = self.directory.clone();
         let effect = self.directory.execute(body);
-        if effect.verdict.is_ok()
-            && let Ok(command) = decode_whole::<DirectoryCommand>(body, "directory command")
+        if let Ok(command) = decode_whole::<DirectoryCommand>(body, "directory command")
+            && effect.fulfils(&command)
         {
             self.commands.push(command);
         }
@@ -107,6 +111,10 @@ impl ReferenceLogs {
         for news in &effect.news {
             if let (PlanNews::Opened(plan), Some(map)) = (news, self.directory.map()) {
                 hosts::check_plan(map, plan)?;
+                // Below this level, the directory merely forgets a plan that it aborts.
+                if self.directory.mode().level.has(Feature::WithdrawnPlans) {
+                    self.orders.note_plan(map, plan);
+                }
             }
         }
         let Some(map) = self.directory.map().filter(|_| effect.map) else {
@@ -115,6 +123,7 @@ impl ReferenceLogs {
         };
         ensure!(map.validate().is_ok(), Configuration, "the map of epoch {} is invalid", map.epoch);
         self.maps.insert(map.epoch, map.clone());
+        self.orders.note_map(map);
         let Some(old) = before.map() else {
             // The initial views are defined by the first map, not by a stop-sign.
             for start in initial_views(map) {
@@ -221,7 +230,7 @@ impl ReferenceLogs {
         &self.directory
     }
 
-    /// The commands of the directory that changed something, in order.
+    /// The commands of the directory that were fulfilled, in order.
     pub(crate) fn commands(&self) -> &[DirectoryCommand] {
         &self.commands
     }

@@ -1,7 +1,7 @@
 //! Directed schedules for the raising of the feature level. Each must pass with any seed.
 //!
-//! Daemons that report [`NEXT`] stand in for a later release. No replica can decode that level, so the coordinator never appends
-//! it. The schedules therefore observe the requests for it, and their refusals.
+//! If this release adds no level, the coordinator cannot append [`NEXT`]. The schedules therefore observe the requests for it,
+//! and their refusals.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

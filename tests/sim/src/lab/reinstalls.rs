@@ -23,8 +23,7 @@ use crate::cluster::Cluster;
 use crate::scenario::shape::{Joiner, Provisioning};
 use crate::scenario::{Losses, MILLIS, SECONDS};
 
-/// Each change sets a name of its own that begins with this. A request that has timed out may be applied after later ones,
-/// which is a known fault with its own test. It must not look like the return of an earlier configuration.
+/// Each change of this setting raises it.
 const SETTING: &str = "number";
 
 /// What a node must know before it checks a password.
@@ -39,8 +38,7 @@ struct Secrets {
 impl Secrets {
     fn of(shared: &SharedConfig) -> Self {
         let retired = shared.ring.iter().flat_map(|ring| &ring.retired).copied().collect();
-        let numbers = shared.extension.settings.iter().filter(|(name, _)| name.starts_with(SETTING));
-        Self { password: password_in(shared), setting: numbers.map(|(_, value)| *value).max(), retired }
+        Self { password: password_in(shared), setting: shared.setting(SETTING), retired }
     }
 }
 
@@ -83,10 +81,7 @@ impl Years {
         let node = newest(&self.sim.world);
         let change = match kind {
             0 => set_password(NAME, node.shared(), self.changes),
-            1 => Change::Setting {
-                name: format!("{SETTING}{}", self.changes),
-                value: Some(self.changes.into()),
-            },
+            1 => Change::Setting { name: SETTING.to_owned(), value: Some(self.changes.into()) },
             _ => Change::Rotate { expected: node.keys().cluster_keys().collect(), seed, skips_absent: true },
         };
         configure(&mut self.sim, &change)?;

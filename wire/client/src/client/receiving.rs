@@ -7,6 +7,7 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::keys::Role;
 use haystack_wire::link::{LinkEvent, LinkId};
 use haystack_wire::message::ServerMessage;
+use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::client::{Outcome, Reply};
 use haystack_wire::message::data::Response;
 
@@ -105,6 +106,9 @@ impl Client {
                 }
                 ServerMessage::TakesVotes(takes_votes) => self.servers.note_takes_votes(link, *takes_votes),
                 ServerMessage::Details(details) => self.servers.note_details(link, core::mem::take(details)),
+                ServerMessage::Admin { id, reply: AdminReply::Confirm } => {
+                    self.confirm_change(now, link, *id)
+                }
                 ServerMessage::Admin { id, reply } => {
                     self.on_admin_reply(now, *id, Answer::Admin(Box::new(reply.clone())))
                 }
@@ -121,6 +125,16 @@ impl Client {
             Ok(())
         });
         self.stats.malformed += u64::from(read.is_err());
+    }
+
+    /// Confirms a change, unless its operation has ended. The caller may since have asked for the opposite.
+    #[cold]
+    fn confirm_change(&mut self, now: Instant, link: LinkId, id: u64) {
+        let (key, _) = Key::of_request_id(id);
+        match self.ops.get(key).map(|op| &op.work) {
+            Some(Work::Request(Request::Admin(..))) => self.servers.confirm_change(now, link, id),
+            _ => self.stats.late += 1,
+        }
     }
 
     #[cold]

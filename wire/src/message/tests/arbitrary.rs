@@ -495,6 +495,7 @@ pub(super) fn client_message() -> BoxedStrategy<ClientMessage> {
         Just(AdminRequest::Status),
         Just(AdminRequest::AbandonOldData),
         Just(AdminRequest::Resume),
+        Just(AdminRequest::Confirm),
         counter().prop_map(|from| AdminRequest::Events { from }),
         plan::request(),
     ];

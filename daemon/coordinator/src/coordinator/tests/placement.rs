@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use haystack_kit::scaled;
 use haystack_wire::ids::ClusterId;
-use haystack_wire::level::Level;
 use haystack_wire::message::directory::BootstrapProposal;
-use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{Order, Plan};
 use haystack_wire::rng::Rng;
 use haystack_wire::sorted::SortedMap;
@@ -157,6 +155,7 @@ impl Model {
             for command in self.coordinator.judge(self.now, &self.directory, &self.members) {
                 self.apply(&command);
             }
+            end_views(&self.coordinator, &mut self.directory);
             self.leaders.extend(self.coordinator.poll_leaders(self.now, &self.directory, &self.members));
             for plan in self.directory.plans().clone().into_values() {
                 assert!(!self.checks_hosts || self.is_separated(&plan.replicas), "{plan:?}");

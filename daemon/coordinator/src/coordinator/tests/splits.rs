@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use haystack_wire::ids::ClusterId;
-use haystack_wire::level::Level;
 use haystack_wire::message::directory::{BootstrapProposal, Partition};
-use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::Plan;
 use haystack_wire::message::splitting::{Distribution, SAMPLE_LEN, SplitReason, SplitSettings};
 use haystack_wire::rng::Rng;
@@ -192,8 +190,9 @@ impl Model {
             for command in self.coordinator.judge(self.now, &self.directory, &self.members) {
                 self.apply(&command);
             }
+            end_views(&self.coordinator, &mut self.directory);
             for plan in open.values() {
-                if self.has_room(plan) {
+                if self.directory.plans().get(&plan.group) == Some(plan) && self.has_room(plan) {
                     self.complete(plan.clone());
                     completed += 1;
                 }

@@ -48,6 +48,14 @@ impl Bootstrap {
         self.seen.get(&node).map(|seen| seen.standing)
     }
 
+    /// The earlier processes in the state directory of this node, or of a peer that has introduced itself. Newest first.
+    pub fn predecessors_of(&self, node: NodeId) -> Option<Vec<NodeId>> {
+        if node == self.me.node {
+            return Some(self.predecessors());
+        }
+        self.seen.get(&node).map(|seen| seen.succeeds.clone())
+    }
+
     /// The peer in this cluster that claims to have taken over `node`'s state directory.
     pub fn successor_of(&self, node: NodeId) -> Option<NodeId> {
         let mut ours = self.seen.iter().filter(|(_, seen)| seen.up && seen.cluster == self.announced.1);

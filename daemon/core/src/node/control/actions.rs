@@ -68,7 +68,7 @@ pub(super) fn describe(cluster: &Cluster, request: Request<'_>) -> Option<String
 fn of_order(cluster: &Cluster, order: &Order) -> String {
     let name = |node: &_| cluster.name_of(*node);
     match order {
-        Order::Drain { node } => format!("drain {}", name(node)),
+        Order::Drain { node } | Order::Leave { node } => format!("drain {}", name(node)),
         Order::Keep { node } => format!("cancel the drain of {}", name(node)),
         Order::Remove { node, accept_data_loss: false } => format!("remove {}", name(node)),
         Order::Remove { node, accept_data_loss: true } => {

@@ -502,6 +502,10 @@ impl Cluster {
         Some(self.map()?.record(node)?.state)
     }
 
+    pub(super) fn predecessors_of(&self, node: NodeId) -> Option<Vec<NodeId>> {
+        self.bootstrap.predecessors_of(node)
+    }
+
     /// Whether a process has run at the same time as another with its name.
     pub(super) fn is_namesake(&self, node: NodeId) -> bool {
         self.conflicts.is_namesake(node)

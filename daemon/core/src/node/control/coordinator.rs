@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::codec::decode_whole;
+use haystack_wire::ids::{GroupId, LogIndex, NodeId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent};
 use haystack_wire::message::directory::{NodeInfo, NodeState};
 use haystack_wire::message::maintenance::{ClusterMode, Maintenance};
 use haystack_wire::message::membership::MemberState;
-use haystack_wire::message::plan::{Order, Plans};
+use haystack_wire::message::plan::{Order, PlanId, Plans};
 use haystack_wire::message::shared::Change;
 use haystack_wire::message::splitting::{LoadReport, ModeSetting, Oversized, SplitReason};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
@@ -25,6 +27,7 @@ use crate::directory::mode::{mode_with_setting, mode_without_restore, next_mode}
 use crate::directory::placement::preferred_leaders;
 use crate::directory::shared::{Holder, Situation, command_for, takeover};
 use crate::directory::{Coordinator, removed_members};
+use crate::group::{Group, Machine};
 use crate::mutation::mutate;
 
 /// How often the coordinator reviews the cluster. Detecting a failure takes seconds, so this adds little delay.
@@ -40,6 +43,16 @@ pub(in crate::node) enum Request<'a> {
     Configure(&'a Change),
 }
 
+impl Request<'_> {
+    /// Whether the request may change the cluster.
+    pub(super) const fn is_change(self) -> bool {
+        match self {
+            Self::Admin(request) => matches!(request, AdminRequest::Order { dry: false, .. }),
+            Self::Maintain(..) | Self::SetMode(_) | Self::Configure(_) => true,
+        }
+    }
+}
+
 /// How the coordinator handles an admin request.
 pub(super) enum Decision {
     Reply(AdminReply),
@@ -48,6 +61,8 @@ pub(super) enum Decision {
         command: DirectoryCommand,
         done: String,
     },
+    /// Reply once this withdrawn plan has ended.
+    Abort(PlanId),
 }
 
 #[derive(Debug)]
@@ -55,6 +70,8 @@ pub(super) struct CoordinatorRole {
     coordinator: Coordinator,
     /// When to review the cluster next. `None` while the node has no replica of the directory.
     next_review: Option<Instant>,
+    /// The orders that this coordinator has proposed lie below this index of the directory's log.
+    orders_end: LogIndex,
 }
 
 impl CoordinatorRole {
@@ -64,6 +81,7 @@ impl CoordinatorRole {
                 .with_split_limits(config.splits, config.mutations)
                 .with_durable_hold_down(config.repair_after_durable),
             next_review: None,
+            orders_end: LogIndex::ZERO,
         }
     }
 
@@ -84,7 +102,13 @@ impl CoordinatorRole {
         let Some((_, directory)) = cx.worker.as_coordinator() else { return self.coordinator.resign() };
         let members = member_statuses(cx, cluster, directory);
         self.coordinator.set_primary(cluster.advertised_primary());
-        let mut commands = DirectoryCommand::together(self.coordinator.judge(cx.now, directory, &members));
+        let mut commands = self.coordinator.judge(cx.now, directory, &members);
+        // A plan that is made now would not know the order, and the order would not find the plan to withdraw it.
+        let (applied, end) = log_range(cx);
+        if applied < self.orders_end.min(end) {
+            commands.retain(|command| !matches!(command, DirectoryCommand::Open(_)));
+        }
+        let mut commands = DirectoryCommand::together(commands);
         if is_settled(cx) {
             commands.extend(takeover(directory, cluster.shared().config(), &cluster.config().caches));
         }
@@ -126,6 +150,31 @@ impl CoordinatorRole {
     /// The partitions that are too large but cannot be split. Empty unless this node is the coordinator.
     pub(super) fn oversized(&self) -> &[Oversized] {
         self.coordinator.oversized()
+    }
+
+    /// Withdraws the plans that an applied entry contradicts, and returns those that its acknowledgement must await. That
+    /// does not depend on a waiting caller, which may have timed out.
+    pub(super) fn overrule(
+        &mut self,
+        cx: &Context<'_>,
+        cluster: &Cluster,
+        body: &Bytes,
+        effect: &Effect,
+    ) -> Vec<PlanId> {
+        mutate!(cluster.config(), OrderKeepsPlans => return Vec::new());
+        // The proposer may have ceased to be the coordinator, and must still wait for the plans.
+        let Some(Machine::Directory { machine: directory, .. }) =
+            cx.worker.group(GroupId::DIRECTORY).map(Group::machine)
+        else {
+            return Vec::new();
+        };
+        let command = decode_whole::<DirectoryCommand>(body, "directory command");
+        let Some(command) = command.ok().filter(|command| effect.fulfils(command)) else { return Vec::new() };
+        let plans = self.coordinator.overrule(directory, &command);
+        if !plans.is_empty() {
+            self.wake(cx.now);
+        }
+        plans
     }
 
     /// Publishes plan events and schedules a review, after the local replica of the directory has applied a command.
@@ -172,6 +221,7 @@ impl CoordinatorRole {
                 return decide_mode(directory, next_mode(map, directory.mode(), request, client, supported));
             }
             Request::SetMode(setting) => {
+                mutate!(cluster.config(), NeedlessChangeUnlogged if directory.mode().with(setting) == directory.mode() => return Some(Decision::Reply(AdminReply::Done(String::new()))));
                 return decide_mode(directory, mode_with_setting(directory.mode(), setting));
             }
             Request::Configure(Change::SkipRestore) => {
@@ -224,12 +274,15 @@ impl CoordinatorRole {
             }
             Ok(Action::Decide { command, .. }) if dry => preview(Some(&command)),
             Ok(Action::Lead { .. }) if dry && *order == Order::Rebalance => preview(None),
-            // A leader transfer needs no plan, so its dry run lists none.
-            Ok(Action::Lead { .. }) if dry => AdminReply::Plans(Plans::default()),
+            // These need no plan, so their dry runs list none.
+            Ok(Action::Lead { .. } | Action::Withdraw(_)) if dry => AdminReply::Plans(Plans::default()),
+            Ok(Action::Withdraw(plan)) => {
+                self.coordinator.give_up(cx.now, directory, plan);
+                self.wake(cx.now);
+                return Some(Decision::Abort(plan));
+            }
             Ok(Action::Decide { command, done }) => {
-                if let Order::Abort { plan } = order {
-                    self.coordinator.give_up(cx.now, directory, *plan);
-                }
+                self.orders_end = log_range(cx).1 + 1;
                 return Some(Decision::Propose { command, done });
             }
             Ok(Action::Lead { mut leaders, done }) => {
@@ -248,14 +301,14 @@ impl CoordinatorRole {
     }
 }
 
-/// Proposes the cluster mode that a request leads to, unless the request was refused or changes nothing.
+/// Proposes the cluster mode that a request leads to, unless the request was refused. Even an unchanged mode is proposed,
+/// since an unapplied entry may change it. The epoch has then passed, and the caller asks again.
 fn decide_mode(
     directory: &DirectoryMachine,
     next: Result<(ClusterMode, String), String>,
 ) -> Option<Decision> {
     let epoch = directory.map()?.epoch;
     Some(match next {
-        Ok((mode, done)) if mode == directory.mode() => Decision::Reply(AdminReply::Done(done)),
         Ok((mode, done)) => Decision::Propose { command: DirectoryCommand::SetMode { epoch, mode }, done },
         Err(reason) => Decision::Reply(AdminReply::Refused(reason)),
     })
@@ -297,6 +350,12 @@ pub(super) fn is_settled(cx: &Context<'_>) -> bool {
     cx.worker.group(GroupId::DIRECTORY).is_some_and(|own| own.broadcast().applied() == own.broadcast().len())
 }
 
+/// The applied index and the end of the local replica's log of the directory.
+fn log_range(cx: &Context<'_>) -> (LogIndex, LogIndex) {
+    let log = cx.worker.group(GroupId::DIRECTORY).map(Group::broadcast);
+    log.map_or((LogIndex::ZERO, LogIndex::ZERO), |log| (log.applied(), log.len()))
+}
+
 fn request_leaders(cx: &mut Context<'_>, cluster: &Cluster, leaders: Vec<(GroupId, NodeId)>) {
     for (group, node) in leaders {
         let replicas = cluster.map().and_then(|map| map.replicas_of(group)).unwrap_or_default();
@@ -317,7 +376,16 @@ fn member_statuses(
     let level = if is_settled(cx) { directory.mode().level } else { cluster.config().feature_level };
     let status = |info: NodeInfo, health, silence| {
         let fitness = cluster.checkups().fitness_of(info.node);
-        MemberStatus { is_namesake: cluster.is_namesake(info.node), info, health, fitness, silence }
+        let predecessors = cluster.predecessors_of(info.node);
+        mutate!(cluster.config(), DrainForgotten => let predecessors = Some(Vec::new()));
+        MemberStatus {
+            is_namesake: cluster.is_namesake(info.node),
+            info,
+            health,
+            fitness,
+            silence,
+            predecessors,
+        }
     };
     let mut statuses = SortedMap::new();
     for member in membership.members() {

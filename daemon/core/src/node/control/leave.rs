@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::level::Feature;
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::Order;
@@ -41,8 +42,11 @@ impl Leave {
             Err(std::mem::take(&mut self.last_refusal))
         } else {
             self.deadline = Some(cx.now + RETRY_PERIOD);
-            return (!is_draining)
-                .then(|| AdminRequest::Order { order: Order::Drain { node: cluster.me() }, dry: false });
+            let node = cluster.me();
+            let drains_last =
+                cluster.profiles().level().is_some_and(|level| level.has(Feature::LastingDrains));
+            let order = if drains_last { Order::Leave { node } } else { Order::Drain { node } };
+            return (!is_draining).then_some(AdminRequest::Order { order, dry: false });
         };
         cluster.events().emit(Event::Leaves(outcome));
         None

@@ -197,10 +197,17 @@ impl Lab {
         let before = self.sim.node(0).shared().version;
         let at =
             (0..3).find(|at| self.sim.node(*at).worker.group(GroupId::DIRECTORY).unwrap().leads()).unwrap();
-        let message = encode_whole(&ClientMessage::Configure { id: 0, change: Box::new(change) });
+        let confirmation = ClientMessage::Admin { id: 0, request: AdminRequest::Confirm };
         let now = self.sim.now;
         let node = self.sim.nodes[at].as_mut().unwrap();
-        node.on_client_bytes(now, LinkId(u64::MAX), &Access::Shared(Rights::ALL), &message);
+        for message in [ClientMessage::Configure { id: 0, change: Box::new(change) }, confirmation] {
+            node.on_client_bytes(
+                now,
+                LinkId(u64::MAX),
+                &Access::Shared(Rights::ALL),
+                &encode_whole(&message),
+            );
+        }
         self.until(|sim| sim.live().all(|node| node.shared().version > before));
     }
 

@@ -51,9 +51,14 @@ impl NodeSim {
                             admin.send(now, link, Class::Client, bytes).unwrap();
                         }
                     }
-                    LinkEvent::Deliver { message, .. } => {
+                    LinkEvent::Deliver { link, message, .. } => {
                         for message in batch::messages(&message) {
                             match message.unwrap() {
+                                ServerMessage::Admin { id, reply: AdminReply::Confirm } => {
+                                    let message = ClientMessage::Admin { id, request: AdminRequest::Confirm };
+                                    let bytes = haystack_wire::codec::encode_whole(&message);
+                                    admin.send(now, link, Class::Client, bytes).unwrap();
+                                }
                                 ServerMessage::Admin { id, reply } => drop(answers.insert(id, reply)),
                                 ServerMessage::Details(_) => {}
                                 other => panic!("{other:?}"),
@@ -103,7 +108,7 @@ fn any_node_accepts_admin_requests_and_replies_once_decided() {
         assert_matches!(told, AdminReply::Done(_));
         assert_eq!(sim.node(coordinator).map().unwrap().settings, settings, "applied before the reply");
         let told = sim.ask(at, order(Order::Set(settings)));
-        assert_matches!(told, AdminReply::Refused(_));
+        assert_matches!(told, AdminReply::Done(what) if what.contains("already in effect"));
         sim.pass(Duration::from_secs(2));
         assert_eq!(sim.ask(3, AdminRequest::Settings), AdminReply::Settings(settings));
     }
@@ -126,15 +131,14 @@ fn settings_are_read_from_the_coordinator_and_not_a_stale_map() {
 }
 
 #[test]
-fn concurrent_drain_requests_are_refused_if_duplicate_or_too_few_nodes_would_remain() {
+fn concurrent_drain_requests_are_refused_if_too_few_nodes_would_remain() {
     let mut sim = NodeSim::founders(4, 4, 4);
     sim.pass(Duration::from_secs(3));
     let drain = |number| order(Order::Drain { node: NodeId([number; 16]) });
     let told = sim.ask_all(sim.coordinator_at(), vec![drain(1), drain(2), drain(1)]);
-    let done = told.iter().filter(|reply| matches!(reply, AdminReply::Done(_))).count();
-    assert_eq!(done, 1, "three must stay for three replicas: {told:?}");
+    assert_matches!(&told[0], AdminReply::Done(_), "{told:?}");
     assert_matches!(&told[1], AdminReply::Refused(why) if why.contains("add a node"), "{told:?}");
-    assert_matches!(&told[2], AdminReply::Refused(why) if why.contains("already"), "{told:?}");
+    assert_matches!(&told[2], AdminReply::Done(what) if what.contains("already"), "{told:?}");
 }
 
 #[test]

@@ -29,7 +29,11 @@ impl Probe for Node {
     }
 
     fn admin(&mut self, now: Instant, request: &AdminRequest) -> Option<AdminReply> {
-        self.with_control(now, |control, cx| control.handle_admin(cx, LinkId(u64::MAX), 0, request))
+        let mut send = |request| {
+            self.with_control(now, |control, cx| control.handle_admin(cx, LinkId(u64::MAX), 0, request))
+        };
+        // A request without an immediate reply may be a change, which needs a confirmation.
+        send(request).or_else(|| send(&AdminRequest::Confirm))
     }
 
     fn waits_for(&self) -> String {

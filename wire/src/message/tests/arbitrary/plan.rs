@@ -97,6 +97,7 @@ fn order() -> BoxedStrategy<Order> {
         (group(), node()).prop_map(|(group, node)| Order::Lead { group, node }),
         id().prop_map(|plan| Order::Abort { plan }),
         settings().prop_map(Order::Set),
+        node().prop_map(|node| Order::Leave { node }),
     ]
     .boxed()
 }
@@ -162,6 +163,7 @@ pub(super) fn reply() -> BoxedStrategy<AdminReply> {
         settings().prop_map(AdminReply::Settings),
         text().prop_map(AdminReply::Unknown),
         text().prop_map(AdminReply::Again),
+        Just(AdminReply::Confirm),
     ]
     .boxed()
 }

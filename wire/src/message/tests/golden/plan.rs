@@ -84,6 +84,7 @@ fn orders() -> Vec<(Order, String)> {
         (Lead { group, node }, "08 05 bb*16".to_owned()),
         (Abort { plan: PLAN }, "09 40c8".to_owned()),
         (Set(settings()), format!("0a {SETTINGS}")),
+        (Leave { node }, "0b bb*16".to_owned()),
     ]
 }
 
@@ -135,6 +136,7 @@ pub(super) fn replies() -> Vec<(AdminReply, String)> {
         (AdminReply::Settings(Settings::default()), "06 01 00 08 00 00".to_owned()),
         (AdminReply::Unknown("?".to_owned()), "07 01 '?'".to_owned()),
         (AdminReply::Again("!".to_owned()), "08 01 '!'".to_owned()),
+        (AdminReply::Confirm, "09".to_owned()),
     ]
 }
 
@@ -155,7 +157,7 @@ fn views_match_golden_bytes() {
 fn coordinator_requests_match_golden_bytes() {
     let samples = borrowed(orders());
     check(&samples);
-    has_all_kinds(&samples, 0, 10);
+    has_all_kinds(&samples, 0, 11);
 }
 
 #[test]
@@ -177,14 +179,15 @@ fn administrators_requests_and_replies_match_golden_bytes() {
     ];
     let samples = borrowed(rest.into_iter().chain(replies()).collect());
     check(&samples);
-    has_all_kinds(&samples, 0, 8);
+    has_all_kinds(&samples, 0, 9);
     let first = [
         (AdminRequest::Status, "01".to_owned()),
         (AdminRequest::AbandonOldData, "02".to_owned()),
         (AdminRequest::Events { from: 77 }, "03 404d".to_owned()),
         (AdminRequest::Resume, "08".to_owned()),
+        (AdminRequest::Confirm, "09".to_owned()),
     ];
     let samples = borrowed(first.into_iter().chain(requests()).collect());
     check(&samples);
-    has_all_kinds(&samples, 0, 8);
+    has_all_kinds(&samples, 0, 9);
 }
