@@ -14,6 +14,10 @@ const ELECTED_WITHIN: Duration = Duration::from_secs(10);
 /// The pause before repeating a request that had no effect.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
+/// How a coordinator of the previous release refuses a request that its log has found to be in effect.
+const IN_EFFECT: [&str; 2] =
+    ["the requested state is already in effect", "the node is already being drained"];
+
 /// Why an admin request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Denial {
@@ -79,7 +83,8 @@ pub(crate) fn order(
     dry: bool,
 ) -> Result<Accepted, Denial> {
     match ask_with(connection, |it| it.admin(target, AdminRequest::Order { order: order.clone(), dry }))? {
-        AdminReply::Done(next) if !dry => Ok(Accepted::Done(next)),
+        AdminReply::Done(needless) if dry => Err(Denial::Refused(needless)),
+        AdminReply::Done(next) => Ok(Accepted::Done(next)),
         AdminReply::Plans(plans) if dry => Ok(Accepted::Would(plans)),
         other => Err(out_of_turn(&other)),
     }
@@ -154,6 +159,9 @@ fn retry_until_elected(
             }
             Ok(AdminReply::Again(why)) => {
                 Err(Denial::Refused(format!("{why}; nothing was done, try again shortly")))
+            }
+            Ok(AdminReply::Refused(why)) if IN_EFFECT.iter().any(|text| why.starts_with(text)) => {
+                Ok(AdminReply::Done(why))
             }
             Ok(AdminReply::Refused(why)) => Err(Denial::Refused(why)),
             Ok(AdminReply::Unknown(why)) => Err(Denial::Unknown(why)),

@@ -74,10 +74,7 @@ pub(crate) fn set(setting: &Setting, new: &Value, context: &Context) -> Result<R
     let text = setting.format(new);
     let value = new.number();
     let effect = match setting.home {
-        Home::Map { get, .. } if get(&before.map) == value => {
-            say(&format!("{name} is already {text}"));
-            return Ok(before);
-        }
+        // Even an unchanged value goes to the coordinator, since a change that has timed out may still be in its log.
         Home::Map { set, .. } => change_map(connection, &view, before.map, |map| set(map, value), context)?,
         Home::Mode { change, .. } => {
             ask::execute(&mut connection, |it| it.set_splitting(view.admin_target(), change(value)))

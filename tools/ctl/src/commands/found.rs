@@ -14,6 +14,7 @@ use haystack_wire::message::shared::Change;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::ask::{Denial, ask_with};
 use super::each::{ask_each, status_of_each};
 use super::shared::Editor;
 use crate::cli::Found;
@@ -88,7 +89,12 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     let mut said: Vec<Response> =
         vec![Response::Silent(silence(&Error::Unreachable(Wait::Connection))); addresses.len()];
     let request: fn(&mut Connection, _) -> _ = if asked.without_restore {
-        |connection, target| connection.configure(target, Change::SkipRestore)
+        |connection, target| match ask_with(connection, |it| it.configure(target, Change::SkipRestore)) {
+            Ok(reply) => Ok(reply),
+            Err(Denial::Refused(why)) => Ok(AdminReply::Refused(why)),
+            Err(Denial::Unknown(why)) => Ok(AdminReply::Unknown(why)),
+            Err(Denial::Error(error)) => Err(error),
+        }
     } else {
         |connection, target| connection.admin(target, AdminRequest::AbandonOldData)
     };

@@ -13,7 +13,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use haystack_client::Connection;
+use haystack_status::Levels;
+use haystack_wire::level::Feature;
 use haystack_wire::message::directory::FOUNDERS_LIMIT;
+use haystack_wire::message::plan::Order;
 
 use super::ask;
 use super::status::{View, look};
@@ -172,14 +175,26 @@ fn execute(
     for step in steps {
         let what = step.describe(view);
         let done = match step {
-            Step::Order(order) => ask::order(connection, view.admin_target(), order, false)
-                .map(drop)
-                .map_err(|denial| denial.failure_of_order(context)),
+            Step::Order(order) => {
+                ask::order(connection, view.admin_target(), until_stopped(order, view), false)
+                    .map(drop)
+                    .map_err(|denial| denial.failure_of_order(context))
+            }
             Step::Scale { from, to } => api.set_count(from, to),
         };
         result = result.and(done.inspect(|()| say(&what)).map_err(|failure| failure.prefixed(&what)));
     }
     result
+}
+
+/// Makes a drain end with its pod. A pod that returns must take replicas even while the pod that could keep it is down.
+fn until_stopped(order: Order, view: &View) -> Order {
+    match order {
+        Order::Drain { node } if Levels::current(&view.base).has(Feature::LastingDrains) => {
+            Order::Leave { node }
+        }
+        order => order,
+    }
 }
 
 /// Reports a lasting problem once.

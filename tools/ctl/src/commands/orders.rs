@@ -155,14 +155,12 @@ impl<'a> Admin<'a> {
         })
     }
 
-    /// Whether the request is already in effect.
+    /// Whether the status shows the request as in effect. Only the coordinator knows whether a later one has undone it.
     fn is_in_effect(&self, order: &Order) -> bool {
         let has_state = |node, state| self.view.row(node).is_some_and(|row| row.state == Some(state));
         match order {
             Order::Drain { node } => has_state(*node, NodeState::Draining),
-            Order::Keep { node } => has_state(*node, NodeState::Up),
             Order::Remove { node, .. } => has_state(*node, NodeState::Gone),
-            Order::Degree { degree } => self.view.base.degree == *degree,
             _ => false,
         }
     }
@@ -194,14 +192,13 @@ impl<'a> Admin<'a> {
 
     /// Sends one request to the coordinator. With `dry`, it changes nothing.
     fn send(&mut self, order: Order, dry: bool) -> Result<Accepted, Failure> {
-        // Trust the status only if the coordinator is reachable. Otherwise it may be out of date.
-        let is_in_effect =
-            self.is_in_effect(&order) && self.view.coordinator().is_some_and(|known| known.answers);
+        // No later request can undo a removal.
+        let is_removed = matches!(order, Order::Remove { .. }) && self.is_in_effect(&order);
         match ask::order(&mut self.connection, self.view.admin_target(), order, dry) {
             Ok(accepted) => Ok(accepted),
             Err(denial) if dry => Err(denial.failure(self.context)),
-            // Repeating a request that is already in effect succeeds, so that a wait can be resumed.
-            Err(Denial::Refused(why)) if is_in_effect => Ok(Accepted::Done(why)),
+            // Repeating it succeeds, so that a wait can be resumed.
+            Err(Denial::Refused(why)) if is_removed => Ok(Accepted::Done(why)),
             Err(denial) => Err(denial.failure_of_order(self.context)),
         }
     }
@@ -210,7 +207,7 @@ impl<'a> Admin<'a> {
     fn preview(&self, plans: &Plans) -> Result<Exit, Failure> {
         self.context.print(&plans::text(&self.view, plans, true), &plans::shape(&self.view, plans, true))?;
         if !self.context.json && !plans.plans.is_empty() {
-            say("these are the next moves; more may follow once they have finished");
+            say("these moves follow in this order, unless nodes or loads change meanwhile");
         }
         Ok(Exit::Done)
     }

@@ -70,6 +70,28 @@ impl Editor {
         self.change_with(|connection, target, context| plan(&read(connection, target, context)?))
     }
 
+    /// Like [`change`](Self::change), but `plan` fails for good only on a configuration that has every earlier change. A change
+    /// that has timed out can thus be taken back before this daemon has it.
+    ///
+    /// # Errors
+    /// As [`change`](Self::change).
+    pub(crate) fn change_latest(
+        &mut self,
+        mut plan: impl FnMut(&Reading) -> Result<Change, Failure>,
+    ) -> Result<(), Failure> {
+        let mut is_planned = false;
+        // The coordinator answers a confirmation with "again" until all nodes have every change, and each retry plans anew.
+        self.change(|reading| {
+            let change = plan(reading);
+            is_planned = change.is_ok();
+            Ok(Some(change.unwrap_or(Change::Confirm)))
+        })?;
+        if !is_planned {
+            self.change(|reading| plan(reading).map(Some))?;
+        }
+        Ok(())
+    }
+
     /// Like [`change`](Self::change), for a `plan` that fetches what it needs.
     ///
     /// # Errors

@@ -164,14 +164,14 @@ fn apply(
     }
     let mut description = String::new();
     let mut has_logins = true;
-    let changed = editor.change(|reading| {
+    let changed = editor.change_latest(|reading| {
         has_logins = reading.local.users.is_some();
         let (user, done) = edit(in_effect(reading, name)).map_err(|problem| refused(&problem))?;
         if user.is_none() && reading.shared.entry(name).is_none() {
             return Err(refused(&format!("nothing is set for {name}: see `haystackctl user list`")));
         }
         description = done;
-        Ok(Some(change_to(user, name, reading)))
+        Ok(change_to(user, name, reading))
     });
     if let Err(mut failure) = changed {
         if let Some(token) = token.filter(|_| failure.exit == Exit::Unknown) {

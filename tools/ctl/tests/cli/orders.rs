@@ -6,6 +6,7 @@ mod found;
 mod join;
 mod links;
 mod recover;
+mod users;
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::UdpSocket;
@@ -31,14 +32,14 @@ fn cluster() -> Daemon<Cluster> {
     start(node(1), Arc::new(Mutex::new(Cluster::new())))
 }
 
-fn command(daemon: &Daemon<Cluster>, line: &str) -> Command {
+fn command<S>(daemon: &Daemon<S>, line: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_haystackctl"));
     command.args(["--connect", &daemon.addr.to_string()]).args(line.split(' ')).stdin(Stdio::null());
     command
 }
 
 /// Runs a command line, and returns its exit status, standard output and standard error.
-fn ctl(daemon: &Daemon<Cluster>, line: &str) -> (i32, String, String) {
+fn ctl<S>(daemon: &Daemon<S>, line: &str) -> (i32, String, String) {
     let Output { status, stdout, stderr } = command(daemon, line).output().unwrap();
     (status.code().unwrap(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
 }
@@ -97,8 +98,7 @@ fn every_admin_command_sends_its_request_and_prints_the_reply() {
 fn a_refused_admin_request_exits_with_3_and_prints_the_reason() {
     let daemon = cluster();
     daemon.script(|cluster| cluster.refuses = Some("no other node has room".to_owned()));
-    // Skip `keep`: the node is not being drained, so the request is already in effect and succeeds despite the refusal.
-    for (line, _) in orders().into_iter().filter(|(line, _)| !line.starts_with("keep")) {
+    for (line, _) in orders() {
         let (status, out, said) = ctl(&daemon, line);
         let why = "haystackctl: refused: no other node has room\n";
         assert_eq!((status, &*out, &*said), (3, "", why), "{line}");
@@ -115,14 +115,18 @@ fn a_refused_admin_request_exits_with_3_and_prints_the_reason() {
 fn a_request_that_is_already_in_effect_succeeds() {
     let daemon = cluster();
     assert_eq!(ctl(&daemon, "drain n3").0, 0);
-    daemon.script(|cluster| cluster.refuses = Some("that is so already".to_owned()));
+    daemon.script(|cluster| cluster.refuses = Some("the requested state is already in effect".to_owned()));
     for line in ["drain n3", "keep n2", "set replicas 3"] {
-        let told = "haystackctl: that is so already\n".to_owned();
+        let told = "haystackctl: the requested state is already in effect\n".to_owned();
         assert_eq!(ctl(&daemon, line), (0, String::new(), told), "{line}");
     }
-    let told = "haystackctl: pause_repairs is already no\n".to_owned();
-    assert_eq!(ctl(&daemon, "config set pause_repairs no"), (0, String::new(), told));
-    assert_eq!(ctl(&daemon, "set replicas 4").0, 3);
+    assert_eq!(ctl(&daemon, "config set pause_repairs no").0, 0);
+
+    // The status shows each of these as in effect, but a change that has timed out may be about to undo it.
+    daemon.script(|cluster| cluster.refuses = Some("too many admin requests are in progress".to_owned()));
+    for line in ["drain n3", "keep n2", "set replicas 3", "config set pause_repairs no"] {
+        assert_eq!(ctl(&daemon, line).0, 3, "{line}");
+    }
 }
 
 #[test]
@@ -241,7 +245,7 @@ fn a_wait_does_not_succeed_if_a_plan_of_an_earlier_request_undoes_its_goal() {
         // The factor is 3 again, but the plans that shrink the partitions are still open.
         daemon.script(|cluster| {
             cluster.status.degree = 3;
-            cluster.refuses = Some("that is so already".to_owned());
+            cluster.refuses = Some("the requested state is already in effect".to_owned());
             cluster.is_hasty = is_hasty;
         });
         let (status, _, said) = ctl(&daemon, "set replicas 3 --wait --timeout 3");

@@ -60,12 +60,10 @@ fn a_late_refusal_says_which_drains_have_begun_and_the_command_can_be_repeated()
     daemon.script(|cluster| cluster.refused.push(AdminRequest::Order { order: drain(3), dry: false }));
     let (status, _, said) = ctl(&daemon, "drain n3 n4");
     assert!(status == 4 && said.contains("n3: refused: not this one. The drain of n4 has begun"), "{said}");
-    // The coordinator refuses to drain a node twice.
-    daemon.script(|cluster| {
-        cluster.refused = [true, false].map(|dry| AdminRequest::Order { order: drain(4), dry }).to_vec();
-    });
+    // The coordinator refuses to preview the drain of a draining node.
+    daemon.script(|cluster| cluster.refused = vec![AdminRequest::Order { order: drain(4), dry: true }]);
     assert_eq!(ctl(&daemon, "drain n3 n4").0, 0);
-    assert_eq!(daemon.script(|cluster| cluster.orders.clone()), [drain(4), drain(3)]);
+    assert_eq!(daemon.script(|cluster| cluster.orders.clone()), [drain(4), drain(4), drain(3)]);
 }
 
 #[test]
