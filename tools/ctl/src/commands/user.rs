@@ -306,15 +306,10 @@ fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, F
     }
     let row = |user: &&User| {
         let note = if is_ignored(user) { "; the edit of this host's file is ignored" } else { "" };
-        let [rights, keys] = if user.hashes.is_empty() {
-            ["removed", "-"].map(str::to_owned)
-        } else {
-            [user.rights.to_words(), keys_of(user)]
-        };
         vec![
             user.name.clone(),
-            rights,
-            keys,
+            user.rights.to_words(),
+            keys_of(user),
             format!("{}{}", user.hashes.len(), if user.key.is_some() { " and a key" } else { "" }),
             match connections(user)[..] {
                 [old, new] => format!("{old} old, {new} new"),
@@ -327,5 +322,11 @@ fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, F
     if !logins.is_complete() {
         say(&format!("warning: these are the connections{}", logins.caveat()));
     }
-    output::line(&output::table(&columns, users.iter().map(row))).map(|()| Exit::Done)
+    let (removed, present): (Vec<&User>, Vec<&User>) =
+        users.into_iter().partition(|user| user.hashes.is_empty());
+    if !removed.is_empty() {
+        let names = Vec::from_iter(removed.iter().map(|user| user.name.as_str())).join(", ");
+        say(&format!("removed, whatever the hosts' files say, until `haystackctl user reset`: {names}"));
+    }
+    output::line(&output::table(&columns, present.iter().map(row))).map(|()| Exit::Done)
 }

@@ -43,6 +43,16 @@ impl Script for Lagging {
 }
 
 #[test]
+fn the_table_of_users_omits_a_removed_one() {
+    let users =
+        vec![UserEntry { user: User { name: "guest".to_owned(), ..User::default() }, replaces: None }];
+    let daemon =
+        start(node(1), Arc::new(Mutex::new(Lagging { cluster: Cluster::new(), unapplied: None, users })));
+    let (status, table, said) = ctl(&daemon, "user list");
+    assert!(status == 0 && !table.contains("guest") && said.contains("user reset`: guest"), "{table}{said}");
+}
+
+#[test]
 fn a_user_whose_addition_has_timed_out_can_be_taken_back() {
     let user = User { name: "guest".to_owned(), hashes: vec!["hash".to_owned()], ..User::default() };
     let unapplied = Some(UserEntry { user, replaces: None });
