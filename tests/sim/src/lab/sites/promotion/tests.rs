@@ -175,7 +175,7 @@ fn a_node_that_missed_the_finalization_releases_no_other() -> Check {
     sim.world.kill(MAIN[0]);
     sim.pass(2 * SECONDS)?;
     assert!(sim.world.nodes().all(|(_, node)| node.mode().level == Level::OLDEST.previous()));
-    let raise = Maintenance::RaiseLevel { level: Level::LATEST.number() };
+    let raise = Maintenance::RaiseLevel { level: Level::OLDEST.number() };
     assert!(administer(sim, AdminTarget::Any, raise)?);
     sim.pass(SECONDS)?;
     sim.world.kill(MAIN[1]);
