@@ -58,9 +58,10 @@ def in_own_network(function, directory):
 
 def until(condition, interval=0.01):
     deadline = time.monotonic() + TIMEOUT
-    while not condition():
+    while not (result := condition()):
         assert time.monotonic() < deadline, "timed out"
         time.sleep(interval)
+    return result
 
 
 def reserve_ports():
@@ -205,7 +206,9 @@ class Cluster:
             return connection.getresponse().status
 
     def leader(self, key):
-        return self.addresses.index(json.loads(run(*self.ctl, "--json", "where", key))["leader"]["address"])
+        """The daemon that leads a key's partition. During a handover, this waits for the successor."""
+        leader = until(lambda: json.loads(run(*self.ctl, "--json", "where", key))["leader"], SLOW_POLL)
+        return self.addresses.index(leader["address"])
 
     def lead(self, key, node):
         """Makes a daemon the leader of a key's partition."""
