@@ -6,7 +6,8 @@
 //!
 //! - If A was never confirmed, it is never decided.
 //! - Otherwise A arrived before its timeout, and so before B. It is decided before B, or refused when B is decided.
-//! - A coordinator decides a change only in the ballot in which it has asked, so no other coordinator has decided B.
+//! - A coordinator decides A only in the ballot in which it has asked. If a successor has meanwhile committed B, that ballot
+//!   can no longer commit A.
 
 use std::collections::VecDeque;
 
