@@ -4,7 +4,6 @@
 //! evenly over the zones.
 
 mod etcd;
-mod grpc;
 mod haystack;
 
 use std::num::{NonZeroU32, NonZeroUsize};
@@ -15,18 +14,15 @@ use std::time::{Duration, Instant};
 use structopt::StructOpt;
 
 use crate::client::TIMEOUT;
-use crate::hosts::{Delays, Hosts, SCRATCH};
-use crate::process::{installed, now, pause};
+use crate::etcd::{Etcd, ROUND_TRIP, create_zones};
+use crate::process::{now, pause};
 use crate::report::machine;
 use crate::samples::{Ratios, Samples, Unit};
-use crate::system::{Daemons, Setup, System as _};
+use crate::system::{Daemons, System as _};
 use crate::variants::{Variant, seconds};
 use crate::{Fallible, interrupt, runner};
-use etcd::Etcd;
 use haystack::{Native, RedisPort};
 
-const ROUND_TRIP: Duration = Duration::from_millis(1);
-const REDIS_PORT: u16 = 7000;
 /// The pause before each write, in which the watchers of a system that polls send their next requests.
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
 /// The time to live of a lock, which no measurement reaches.
@@ -83,10 +79,7 @@ type Watch = Box<dyn FnMut() -> Fallible<()> + Send>;
 
 pub(crate) fn run(options: &Options) -> Fallible<()> {
     let Options { duration, runs, sync_us, .. } = *options;
-    let wrapper = slow_sync(sync_us)?;
-    let delays = Delays { near: ROUND_TRIP / 2, far: ROUND_TRIP / 2, far_ports: Vec::new() };
-    Hosts::create_zones(delays, Duration::ZERO)?;
-    let setup = Setup { hosts: Hosts::Zones, wrapper, ..Setup::new(SCRATCH, REDIS_PORT) };
+    let setup = create_zones(sync_us)?;
     let daemons = Daemons::start(Variant::DEFAULT, setup.clone())?;
     daemons.ctl(&["rolling-check", "--wait"])?;
     daemons.await_rest()?;
@@ -127,22 +120,6 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
 
 /// Measures one cell once, on keys with the given prefix.
 type Measure<'a> = dyn Fn(&dyn Service, &str) -> Fallible<f64> + 'a;
-
-/// The words that run a server with delayed syncs. The library that `zones` preloads has no effect on a Go program,
-/// so strace delays them, for all servers alike. A seccomp filter lets other system calls pass at full speed.
-fn slow_sync(micros: u32) -> Fallible<Vec<String>> {
-    if micros == 0 {
-        return Ok(Vec::new());
-    }
-    installed("strace").ok_or("strace is not on the PATH: install it, or pass --sync-us 0")?;
-    // strace stops a new thread at every system call until the first one that is traced. So trace those with which
-    // glibc and Go start a thread.
-    let words = format!(
-        "strace --daemonize --follow-forks --seccomp-bpf --output=/dev/null \
-         --trace=fsync,fdatasync,set_robust_list,sigaltstack --inject=fsync,fdatasync:delay_enter={micros}"
-    );
-    Ok(words.split(' ').map(str::to_owned).collect())
-}
 
 /// The median time from sending a write until all watchers have its change. The writer's zone rotates.
 fn notice_time(service: &dyn Service, prefix: &str, count: usize, duration: Duration) -> Fallible<Duration> {

@@ -13,7 +13,7 @@ use tun_tap::{Iface, Mode};
 
 use crate::Fallible;
 use crate::process::run;
-pub(crate) use delay::Delays;
+pub(crate) use delay::{Delays, set_loss};
 
 /// The number of hosts. A system's server number `n` runs on host `n % HOSTS`.
 pub(crate) const HOSTS: u16 = 3;

@@ -21,6 +21,7 @@ mod chart;
 mod client;
 mod closed_loop;
 mod coordination;
+mod etcd;
 mod fill;
 mod hosts;
 mod interrupt;
@@ -28,6 +29,7 @@ mod keys;
 mod large;
 mod load;
 mod memory;
+mod native;
 mod path;
 mod process;
 mod redis_port;
@@ -79,6 +81,8 @@ enum Command {
     Redis(redis_port::Options),
     /// Compare the Redis port with Valkey or Redis in three zones, with delayed packets and syncs; needs root
     Zones(zones::Options),
+    /// Compare the Rust client with etcd in the same zones, also with packet loss and failovers; needs root, etcd 3 and strace
+    Native(native::Options),
     /// Compare watches and locks with etcd's in the same zones; needs root, etcd 3 and strace
     Coordination(coordination::Options),
     /// Measure BullMQ's drain and large values, and their cost to other clients; needs Valkey or Redis
@@ -157,6 +161,7 @@ fn run(command: Command) -> Fallible<()> {
         Command::Large(options) => large::run(&options),
         Command::Redis(options) => redis_port::run(&options),
         Command::Zones(options) => zones::run(&options),
+        Command::Native(options) => native::run(&options),
         Command::Coordination(options) => coordination::run(&options),
         Command::Backlog(options) => backlog::run(&options),
         Command::Cache(options) => cache::run(&options),

@@ -1,11 +1,13 @@
-//! Carries IPv4 packets between TUN devices after a delay. Unlike netem, this works on every kernel.
+//! Carries IPv4 packets between TUN devices after a delay, and loses some on request. Unlike netem, this works on every kernel.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
+use haystack_wire::rng::Rng;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use rustix::time::{
@@ -22,6 +24,13 @@ const DESTINATION: usize = 19;
 /// The same for the source address, and the offset of the destination port in a packet without options.
 const SOURCE: usize = 15;
 const PORT: usize = 22;
+
+static LOSS_PERCENT: AtomicU8 = AtomicU8::new(0);
+
+/// From now on, loses this share of the packets between the devices, each independently of the others.
+pub(crate) fn set_loss(percent: u8) {
+    LOSS_PERCENT.store(percent, Ordering::Relaxed);
+}
 
 /// The one-way delays between the devices.
 pub(crate) struct Delays {
@@ -53,6 +62,7 @@ pub(super) fn carry(devices: &[Iface], delays: &Delays) -> io::Result<Infallible
     let mut packets = BTreeMap::new();
     let mut arrivals = 0_u64;
     let mut buffer = [0; MTU];
+    let mut rng = Rng::from_u64(0);
     loop {
         match poll.poll(&mut events, None) {
             Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),
@@ -60,6 +70,9 @@ pub(super) fn carry(devices: &[Iface], delays: &Delays) -> io::Result<Infallible
         }
         for device in events.iter().filter_map(|event| devices.get(event.token().0)) {
             while let Ok(len) = device.recv(&mut buffer) {
+                if rng.below(100) < LOSS_PERCENT.load(Ordering::Relaxed).into() {
+                    continue;
+                }
                 let to = devices.get(usize::from(buffer[DESTINATION].wrapping_sub(1)));
                 if let Some(to) = to.filter(|_| buffer[0] >> 4 == 4 && packets.len() < PACKETS_MAX) {
                     arrivals += 1;

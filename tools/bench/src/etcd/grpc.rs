@@ -1,13 +1,13 @@
-//! A blocking gRPC client for one call at a time, with small messages.
+//! A blocking gRPC client for one call at a time, with messages below 48 kB.
 //!
 //! It has only as much of HTTP/2 (RFC 9113) and Protocol Buffers as etcd's calls need. A full client would bring an
 //! asynchronous runtime, and its processor time would count against etcd on a shared host.
 
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 use crate::Fallible;
-use crate::client::TIMEOUT;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;
@@ -22,14 +22,16 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
 /// The bytes that the server may send, which no measurement reaches. The server's own window needs no tracking, since
-/// it reopens long before one small request at a time could fill it.
+/// it has 64 KiB and reopens after a quarter of that, so one request at a time cannot fill it.
 const WINDOW: [u8; 4] = (1_u32 << 30).to_be_bytes();
+/// The longest payload of a frame that every server accepts.
+const FRAME_MAX: usize = 16_384;
 /// A message follows a compression flag and its length.
 const MESSAGE_PREFIX: usize = 5;
 const VARINT: u64 = 0;
 const LENGTH_DELIMITED: u64 = 2;
 
-pub(super) struct Channel {
+pub(crate) struct Channel {
     socket: BufReader<TcpStream>,
     /// The stream of the latest call. A client's streams have odd numbers.
     stream: u32,
@@ -38,23 +40,24 @@ pub(super) struct Channel {
 }
 
 impl Channel {
-    pub(super) fn open(server: SocketAddr) -> Fallible<Self> {
+    /// A call fails if the server is silent for `timeout`. The channel is then unusable.
+    pub(crate) fn open(server: SocketAddr, timeout: Duration) -> Fallible<Self> {
         let mut socket = TcpStream::connect(server)?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(TIMEOUT))?;
+        socket.set_read_timeout(Some(timeout))?;
         let settings = frame(SETTINGS, 0, 0, &[&INITIAL_WINDOW_SIZE[..], &WINDOW].concat());
         socket.write_all(&[PREFACE, &settings, &frame(WINDOW_UPDATE, 0, 0, &WINDOW)].concat())?;
         Ok(Self { socket: BufReader::new(socket), stream: 1, received: Vec::new() })
     }
 
     /// Makes a call with one response.
-    pub(super) fn call(&mut self, path: &str, request: &Message) -> Fallible<Vec<u8>> {
+    pub(crate) fn call(&mut self, path: &str, request: &Message) -> Fallible<Vec<u8>> {
         self.start(path, request, true)?;
         self.receive().map_err(|error| format!("{path}: {error}").into())
     }
 
     /// Starts a call with its first request.
-    pub(super) fn start(&mut self, path: &str, request: &Message, is_last: bool) -> Fallible<()> {
+    pub(crate) fn start(&mut self, path: &str, request: &Message, is_last: bool) -> Fallible<()> {
         self.stream += 2;
         self.received.clear();
         let mut headers = Vec::new();
@@ -72,15 +75,17 @@ impl Channel {
             );
         }
         let data = [&[0][..], &(request.0.len() as u32).to_be_bytes(), &request.0].concat();
-        let frames = [
-            frame(HEADERS, END_HEADERS, self.stream, &headers),
-            frame(DATA, if is_last { END_STREAM } else { 0 }, self.stream, &data),
-        ];
-        Ok(self.socket.get_mut().write_all(&frames.concat())?)
+        let mut frames = frame(HEADERS, END_HEADERS, self.stream, &headers);
+        let mut chunks = data.chunks(FRAME_MAX).peekable();
+        while let Some(chunk) = chunks.next() {
+            let flags = if is_last && chunks.peek().is_none() { END_STREAM } else { 0 };
+            frames.extend(frame(DATA, flags, self.stream, chunk));
+        }
+        Ok(self.socket.get_mut().write_all(&frames)?)
     }
 
     /// Waits for the next response of the latest call.
-    pub(super) fn receive(&mut self) -> Fallible<Vec<u8>> {
+    pub(crate) fn receive(&mut self) -> Fallible<Vec<u8>> {
         loop {
             if let Some(([_, len @ ..], rest)) = self.received.split_first_chunk::<MESSAGE_PREFIX>()
                 && let Some(message) = rest.get(..u32::from_be_bytes(*len) as usize)
@@ -120,14 +125,14 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 
 /// An encoded message, to which fields are appended.
 #[derive(Default)]
-pub(super) struct Message(Vec<u8>);
+pub(crate) struct Message(Vec<u8>);
 
 impl Message {
-    pub(super) fn number(self, field: u64, value: u64) -> Self {
+    pub(crate) fn number(self, field: u64, value: u64) -> Self {
         self.varint(field << 3 | VARINT).varint(value)
     }
 
-    pub(super) fn bytes(self, field: u64, value: impl AsRef<[u8]>) -> Self {
+    pub(crate) fn bytes(self, field: u64, value: impl AsRef<[u8]>) -> Self {
         let mut message = self.varint(field << 3 | LENGTH_DELIMITED).varint(value.as_ref().len() as u64);
         message.0.extend(value.as_ref());
         message
@@ -149,16 +154,25 @@ impl AsRef<[u8]> for Message {
     }
 }
 
-/// The first bytes or nested message with this field number. etcd's messages have no fields of fixed width.
-pub(super) fn field(mut message: &[u8], wanted: u64) -> Option<&[u8]> {
+/// The first bytes or nested message with this field number.
+pub(crate) fn field(message: &[u8], wanted: u64) -> Option<&[u8]> {
+    find(message, wanted << 3 | LENGTH_DELIMITED).map(|(_, bytes)| bytes)
+}
+
+/// The integer or boolean with this field number. A message omits those that are zero.
+pub(crate) fn number(message: &[u8], wanted: u64) -> u64 {
+    find(message, wanted << 3 | VARINT).map_or(0, |(number, _)| number)
+}
+
+/// The number after the first such tag, and the bytes that it delimits. etcd's messages have no fields of fixed width.
+fn find(mut message: &[u8], wanted: u64) -> Option<(u64, &[u8])> {
     loop {
         let tag = take_varint(&mut message)?;
         let number = take_varint(&mut message)?;
-        if tag & 7 == LENGTH_DELIMITED {
-            let value = message.split_off(..number as usize)?;
-            if tag >> 3 == wanted {
-                return Some(value);
-            }
+        let len = if tag & 7 == LENGTH_DELIMITED { number as usize } else { 0 };
+        let bytes = message.split_off(..len)?;
+        if tag == wanted {
+            return Some((number, bytes));
         }
     }
 }
@@ -181,5 +195,6 @@ mod tests {
         let message = Message::default().bytes(1, [7; 200]).number(2, u64::MAX).bytes(11, "event");
         assert_eq!(field(&message.0, 11), Some(&b"event"[..]));
         assert_eq!(field(&message.0, 2), None);
+        assert_eq!([1, 2, 3].map(|wanted| number(&message.0, wanted)), [0, u64::MAX, 0]);
     }
 }
