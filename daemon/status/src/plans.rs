@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use haystack_wire::ids::{GroupId, NodeId};
-use haystack_wire::message::plan::{Plan, PlanStatus, Plans, Purpose};
+use haystack_wire::message::plan::{PLANS_LIMIT, Plan, PlanStatus, Plans, Purpose};
 use haystack_wire::unlisted_variant;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -37,7 +37,13 @@ pub fn text(view: &View, plans: &Plans, dry: bool) -> String {
         cells
     });
     let table = text::table(&columns, rows);
-    if dry { format!("{table}{held_up}") } else { format!("{table}\n\n{}{held_up}", in_short(view, plans)) }
+    if !dry {
+        format!("{table}\n\n{}{held_up}", in_short(view, plans))
+    } else if plans.plans.len() >= PLANS_LIMIT {
+        format!("{table}\na preview ends after {PLANS_LIMIT} moves, so more may follow{held_up}")
+    } else {
+        format!("{table}{held_up}")
+    }
 }
 
 /// All plans in a line: `3 plans open, 120 of 800 MiB copied`.

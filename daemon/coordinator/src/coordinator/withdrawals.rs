@@ -9,6 +9,7 @@
 //! resumes such a plan breaks no promise.
 
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::{Plan, PlanId};
 use haystack_wire::message::view::{Change, Division};
 
@@ -16,6 +17,12 @@ use crate::machine::{DirectoryCommand, DirectoryMachine};
 
 /// The open plans that would act against an administrator's command.
 pub(super) fn contradicted(directory: &DirectoryMachine, command: &DirectoryCommand) -> Vec<PlanId> {
+    // Keeping a node does not stop its repair. The next review would only start the same copies again.
+    if let DirectoryCommand::Keep { node } = command
+        && directory.map().and_then(|map| map.record(*node)).is_none_or(|it| it.state == NodeState::Down)
+    {
+        return Vec::new();
+    }
     let present =
         |plan: &Plan| directory.map().and_then(|map| map.replicas_of(plan.group)).unwrap_or_default();
     let plans = directory.plans().values().filter(|plan| contradicts(command, plan, present(plan)));

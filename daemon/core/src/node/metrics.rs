@@ -233,7 +233,7 @@ impl Source<'_> {
             ),
             backup(
                 "overdue_seconds",
-                "From when the scheduled backup is overdue, in Unix time, or 0 without a schedule.",
+                "From when the scheduled backup is overdue or lost, in Unix time, or 0 without a schedule.",
                 backups.overdue_ms.div_ceil(1000),
             ),
             cluster(

@@ -55,6 +55,14 @@ fn an_empty_plan_list_is_shown_with_the_reason() {
 }
 
 #[test]
+fn a_preview_says_if_it_is_cut() {
+    let view = view_of([status_of(1)]);
+    let preview = |moves| text(&view, &plans(vec![plan(1, 1, &[4, 2, 3], Purpose::Repair); moves]), true);
+    assert!(preview(PLANS_LIMIT).ends_with("more may follow"));
+    assert!(!preview(PLANS_LIMIT - 1).contains("more may follow"));
+}
+
+#[test]
 fn json_for_a_split_and_for_a_dry_run_has_the_documented_shape() {
     let view = view_of([status_of(1)]);
     let json = to_value(&shape(&view, &plans([split()]), true));

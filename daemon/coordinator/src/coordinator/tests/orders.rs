@@ -105,6 +105,15 @@ fn an_order_about_a_node_withdraws_only_the_plans_that_move_it_the_other_way() {
 }
 
 #[test]
+fn keeping_a_node_that_is_down_does_not_restart_its_repair() {
+    let mut fixture = spare();
+    fixture.see(1, Health::Silent);
+    fixture.pass(HOLD_DOWN + 5 * TICK);
+    assert_eq!((fixture.state(1), partition_plans(&fixture).len()), (Some(NodeState::Down), 4));
+    assert_eq!(order(&mut fixture, &DirectoryCommand::Keep { node: node(1) }), []);
+}
+
+#[test]
 fn a_successor_inherits_a_drain_until_it_is_kept() {
     let mut fixture = spare();
     order(&mut fixture, &DirectoryCommand::DrainUntilKept { node: node(4), heir: None });

@@ -104,9 +104,11 @@ impl CoordinatorRole {
         self.coordinator.set_primary(cluster.advertised_primary());
         let mut commands = self.coordinator.judge(cx.now, directory, &members);
         // A plan that is made now would not know the order, and the order would not find the plan to withdraw it.
+        // Nor would an admission know whether its node inherits a drain. Both are proposed again later.
         let (applied, end) = log_range(cx);
         if applied < self.orders_end.min(end) {
-            commands.retain(|command| !matches!(command, DirectoryCommand::Open(_)));
+            use DirectoryCommand::{Admit, AdmitDrained, Open};
+            commands.retain(|command| !matches!(command, Open(_) | Admit(_) | AdmitDrained(_)));
         }
         let mut commands = DirectoryCommand::together(commands);
         if is_settled(cx) {
