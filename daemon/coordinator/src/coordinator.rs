@@ -201,6 +201,7 @@ impl Coordinator {
     pub fn overrule(&mut self, directory: &DirectoryMachine, command: &DirectoryCommand) -> Vec<PlanId> {
         let plans = withdrawals::contradicted(directory, command);
         self.changes.withdraw(&plans);
+        self.changes.reconsider(directory, command);
         plans
     }
 

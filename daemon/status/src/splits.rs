@@ -68,10 +68,10 @@ pub(crate) fn unused_nodes_line(view: &View) -> Option<String> {
         let mut replicas = view.partitions().flat_map(|group| &group.replicas);
         row.up && row.state == Some(NodeState::Up) && replicas.all(|replica| Some(replica.node) != row.node)
     };
-    // A split cannot be undone, and cures no problem.
+    // A split cannot be undone, and the cluster makes one when it helps, so none is advised.
     (view.nodes.iter().any(is_unused) && judge(view).health == Health::Ok).then(|| {
-        "some nodes hold no partition. They get one when the data grows, or independent keys keep a leader half busy \
-         for a minute. To use them now, run `haystackctl split`, then `rebalance`"
+        "some nodes hold no partition. The cluster rebalances by itself, and splits a partition when its data grows, or \
+         independent keys keep its leader half busy for a minute"
             .to_owned()
     })
 }
@@ -114,8 +114,9 @@ mod tests {
         assert_eq!(unused_nodes_line(&view), None);
         status.groups.iter_mut().for_each(|group| group.replicas.truncate(2));
         let degraded = view_of([status.clone()]);
-        assert_eq!(unused_nodes_line(&degraded), None, "a degraded cluster is not advised to split");
+        assert_eq!(unused_nodes_line(&degraded), None, "a degraded cluster has other reasons");
         status.degree = 2;
-        assert!(text_of(&view_of([status])).contains("hold no partition"));
+        let text = text_of(&view_of([status]));
+        assert!(text.contains("hold no partition") && !text.contains("haystackctl split"), "{text}");
     }
 }

@@ -12,7 +12,7 @@ use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use super::preview::Preview;
 use super::rebalancer::Rebalancer;
-use super::withdrawals::{request_against, request_for};
+use super::withdrawals::{needs_move, request_against, request_for};
 use super::{Health, PROPOSED_AGAIN};
 use crate::machine::{DirectoryCommand, DirectoryMachine};
 use crate::planner::{self, Balancing, Calm, Intent, Situation};
@@ -27,7 +27,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// A snapshot transfer that has restarted this many times causes a warning. Fewer restarts are normal during leader
 /// changes.
 const ANEW_MAX: u32 = 3;
-/// How long a group avoids the target nodes of a stuck plan.
+/// How long a group avoids the target nodes of a stuck or aborted plan, unless an order or a failure needs it to move.
 const AVOIDED_FOR: Duration = Duration::from_secs(300);
 
 /// The progress of an open plan.
@@ -93,9 +93,15 @@ impl Changes {
         }
     }
 
-    /// Skips the delay before rebalancing.
-    pub(super) const fn hurry(&mut self) {
+    /// Skips the delay before rebalancing, and lets all groups use the nodes that they avoid.
+    pub(super) fn hurry(&mut self) {
         self.hurried = true;
+        self.avoided.clear();
+    }
+
+    /// Lets the groups that an applied command needs to move use the nodes that they avoid.
+    pub(super) fn reconsider(&mut self, directory: &DirectoryMachine, command: &DirectoryCommand) {
+        self.avoided.retain(|group, _| !needs_move(directory, command, *group));
     }
 
     /// Commands that record the reported views that are not in the map yet.
@@ -163,7 +169,7 @@ impl Changes {
     ) -> Vec<DirectoryCommand> {
         let Some(map) = directory.map() else { return Vec::new() };
         self.follow(now, directory);
-        self.avoided.retain(|_, (_, since)| now.saturating_since(*since) < AVOIDED_FOR);
+        self.review_avoided(now, map);
         let mut basis = Basis {
             epoch: map.epoch,
             plans: directory.plans().values().map(|plan| plan.id).collect(),
@@ -237,6 +243,21 @@ impl Changes {
         let avoided = self.avoided.entry(plan.group).or_insert_with(|| (SortedSet::new(), now));
         avoided.0.extend(learners);
         avoided.1 = now;
+    }
+
+    /// Ends an avoidance after [`AVOIDED_FOR`], or once its group has lost a further replica and needs any target.
+    fn review_avoided(&mut self, now: Instant, map: &PartitionMap) {
+        let is_lost = |state| matches!(state, NodeState::Down | NodeState::Gone);
+        // The table still has the states of the previous review.
+        let before = self.table.as_ref().map_or(&[][..], |(states, _)| states);
+        let has_failed = |node: &NodeId| {
+            map.record(*node).is_none_or(|record| is_lost(record.state))
+                && before.iter().any(|(known, state)| known == node && !is_lost(*state))
+        };
+        self.avoided.retain(|group, (_, since)| {
+            now.saturating_since(*since) < AVOIDED_FOR
+                && !map.replicas_of(*group).unwrap_or_default().iter().any(has_failed)
+        });
     }
 
     /// Withdraws open plans.

@@ -5,7 +5,7 @@ use haystack_wire::message::plan::{PLANS_LIMIT, Plan, PlanId, PlanStatus, Plans,
 use haystack_wire::message::view::GroupReport;
 use haystack_wire::sorted::{SortedMap, SortedSet};
 
-use super::withdrawals::contradicted;
+use super::withdrawals::{contradicted, needs_move};
 use crate::health::Health;
 use crate::machine::{DirectoryCommand, DirectoryMachine, News, Rejection};
 use crate::planner::{self, Balancing, Calm, Search, Situation};
@@ -22,7 +22,7 @@ pub(super) struct Preview<'a> {
 }
 
 impl Preview<'_> {
-    /// The plans that follow from `command`, in order, if membership stays as it is.
+    /// The plans that follow from `command` or else from a rebalance, in order, if membership stays as it is.
     pub(super) fn run(
         mut self,
         mut directory: DirectoryMachine,
@@ -33,6 +33,7 @@ impl Preview<'_> {
             carry_out(&mut directory, vec![command.clone()], &mut result)?;
             self.withdrawn.extend(contradicted(&directory, command));
         }
+        self.avoided.retain(|group, _| command.is_some_and(|it| !needs_move(&directory, it, *group)));
         // Without the limit of concurrent plans, a round has one for every group.
         if let Some(map) = directory.map() {
             let unlimited = Settings { max_concurrent_repairs: u32::MAX, ..map.settings };

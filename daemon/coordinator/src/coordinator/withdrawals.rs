@@ -46,6 +46,17 @@ fn contradicts(command: &DirectoryCommand, plan: &Plan, present: &[NodeId]) -> b
     }
 }
 
+/// Whether a command needs a group to move, and so overrules an earlier abort of that group's plan.
+pub(super) fn needs_move(directory: &DirectoryMachine, command: &DirectoryCommand, group: GroupId) -> bool {
+    match command {
+        DirectoryCommand::Drain { node, .. } | DirectoryCommand::DrainUntilKept { node, .. } => {
+            directory.map().and_then(|map| map.replicas_of(group)).is_some_and(|all| all.contains(node))
+        }
+        DirectoryCommand::Degree { .. } => true,
+        _ => false,
+    }
+}
+
 /// The request that carries a plan out.
 pub(super) fn request_for(plan: &Plan) -> Change {
     Change {

@@ -64,13 +64,23 @@ impl Survey<'_> {
                 self.names(&paused)
             ));
         }
-        let short: Vec<GroupId> =
-            short.iter().copied().filter(|group| *group != GroupId::DIRECTORY).collect();
+        let partitions = short.iter().copied().filter(|group| *group != GroupId::DIRECTORY);
+        let (avoiding, short): (Vec<GroupId>, Vec<GroupId>) =
+            partitions.partition(|group| self.avoided.contains_key(group));
+        if !avoiding.is_empty() {
+            words.push(format!(
+                "the last move of {} was aborted or has stalled, and is tried again within five minutes. To try it now, \
+                 run `haystackctl rebalance`",
+                groups(&avoiding)
+            ));
+        }
         if !short.is_empty() {
             let fit = self.nodes.iter().filter(|node| node.fit()).count();
+            let has_drained = self.nodes.iter().any(|node| node.leaves);
+            let keep = if has_drained { "`haystackctl keep` a drained one, " } else { "" };
             words.push(format!(
                 "no node is free for the missing replicas of {}: the replication factor is {}, and the number of \
-                 eligible nodes is {fit}. Add nodes, or lower it with `haystackctl set replicas`",
+                 eligible nodes is {fit}. Add nodes, {keep}or lower it with `haystackctl set replicas`",
                 groups(&short),
                 self.map.degree
             ));

@@ -133,7 +133,8 @@ pub(crate) struct Plans {
 /// Arguments of `abort`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Abort {
-    /// Plan number, as listed by `plans`
+    /// Plan number, as listed by `plans`. Its move is not planned again for five minutes, unless a later command or failure
+    /// needs it, or the coordinator changes
     #[structopt(value_name = "PLAN", parse(try_from_str = plan), allow_hyphen_values = true)]
     pub(crate) plan: PlanId,
 }

@@ -205,11 +205,15 @@ impl<'a> Admin<'a> {
 
     /// Prints the result of a dry run.
     fn preview(&self, plans: &Plans) -> Result<Exit, Failure> {
-        self.context.print(&plans::text(&self.view, plans, true), &plans::shape(&self.view, plans, true))?;
+        self.print_moves(plans)?;
         if !self.context.json && !plans.plans.is_empty() {
             say("these moves follow in this order, unless nodes or loads change meanwhile");
         }
         Ok(Exit::Done)
+    }
+
+    fn print_moves(&self, plans: &Plans) -> Result<(), Failure> {
+        self.context.print(&plans::text(&self.view, plans, true), &plans::shape(&self.view, plans, true))
     }
 
     /// Prints the coordinator's reply and, with `--wait`, waits for `goal`.

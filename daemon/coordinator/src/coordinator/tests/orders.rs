@@ -113,6 +113,53 @@ fn keeping_a_node_that_is_down_does_not_restart_its_repair() {
     assert_eq!(order(&mut fixture, &DirectoryCommand::Keep { node: node(1) }), []);
 }
 
+/// Four nodes, of which the first was drained, and all its moves to the fourth were aborted.
+fn after_aborts() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.see(4, Health::Alive);
+    fixture.pass(Duration::from_secs(2));
+    order(&mut fixture, &DirectoryCommand::DrainUntilKept { node: node(1), heir: None });
+    fixture.pass(TICK);
+    assert_eq!(partition_plans(&fixture).len(), 4);
+    for plan in partition_plans(&fixture) {
+        fixture.coordinator.give_up(fixture.now, &fixture.directory, plan.id);
+    }
+    fixture.pass(2 * HOLD_DOWN);
+    assert_eq!(partition_plans(&fixture), []);
+    let held_up = fixture.coordinator.plans(fixture.now, &fixture.directory).held_up;
+    assert!(held_up.contains("was aborted") && !held_up.contains("Add nodes"), "{held_up}");
+    fixture
+}
+
+#[test]
+fn an_abort_yields_to_a_later_order_that_needs_the_move() {
+    let drain = DirectoryCommand::DrainUntilKept { node: node(1), heir: None };
+    for command in [Some(&drain), None] {
+        let mut fixture = after_aborts();
+        let health = fixture.members.iter().map(|(node, member)| (*node, member.health)).collect();
+        if command.is_none() {
+            let preview = fixture.coordinator.foresee(&fixture.directory, &health, None).unwrap();
+            assert!(preview.plans.iter().any(|it| it.plan.group != GroupId::DIRECTORY), "{preview:?}");
+        }
+        match command {
+            Some(command) => assert_eq!(order(&mut fixture, command), []),
+            None => fixture.coordinator.hurry(),
+        }
+        fixture.pass(TICK);
+        assert_eq!(partition_plans(&fixture).len(), 4);
+    }
+}
+
+#[test]
+fn an_abort_does_not_delay_the_repair_of_a_later_failure() {
+    let mut fixture = after_aborts();
+    order(&mut fixture, &DirectoryCommand::Keep { node: node(1) });
+    fixture.see(2, Health::Silent);
+    fixture.pass(HOLD_DOWN + 5 * TICK);
+    let plans = partition_plans(&fixture);
+    assert!(plans.len() == 4 && plans.iter().all(|plan| plan.purpose == Purpose::Repair), "{plans:?}");
+}
+
 #[test]
 fn a_successor_inherits_a_drain_until_it_is_kept() {
     let mut fixture = spare();

@@ -120,17 +120,17 @@ fn preview(admin: &Admin<'_>, nodes: &[NodeId], plans: &Plans) -> Result<Exit, F
         return admin.preview(plans);
     }
     say(&format!(
-        "{} in all must leave {}; the remaining nodes are {}. The coordinator previews one node at a time, so its \
-         final targets may differ",
+        "{} in all must leave {}; the remaining nodes are {}. The coordinator previews one node at a time, so \
+         only some first moves are shown, and the final targets may differ",
         count(replicas as u64, "replica"),
         names(&admin.view, nodes),
         names(&admin.view, &remaining(&admin.view, nodes))
     ));
     // The text of an empty preview says that no replica would be moved.
-    if plans.plans.is_empty() && !admin.context.json {
-        return Ok(Exit::Done);
+    if !plans.plans.is_empty() || admin.context.json {
+        admin.print_moves(plans)?;
     }
-    admin.preview(plans)
+    Ok(Exit::Done)
 }
 
 /// Sends the requests without a pause between them, and returns the replies.

@@ -69,6 +69,6 @@ impl Withdrawals {
 fn still_open(plan: PlanId) -> AdminReply {
     AdminReply::Unknown(format!(
         "the request is accepted, but the earlier plan {plan} is not aborted yet and may still complete; that needs a majority \
-         of its partition, or `haystackctl recover`. Check `haystackctl plans`, and repeat the command"
+         of its partition. Check `haystackctl plans`, and repeat the command"
     ))
 }
