@@ -15,6 +15,7 @@ use haystack_wire::ids::{GroupId, Version};
 use haystack_wire::message::client::{Effect, Expect, Versioned};
 
 use crate::check::excuses::Excuses;
+use crate::check::journal::Journal;
 use crate::check::linear::{Action, Held};
 use crate::check::references::ReferenceLogs;
 use crate::check::{Check, ensure};
@@ -40,6 +41,7 @@ pub(crate) struct Record {
     pub(crate) history: History,
     pub(crate) references: ReferenceLogs,
     pub(crate) excuses: Excuses,
+    pub(crate) journal: Journal,
     /// Writes with an unknown outcome: their index in the history, and the ticket that resolves them.
     pub(crate) tickets: Vec<(usize, Ticket)>,
     pub(crate) seen: AnswerCounts,

@@ -1,6 +1,7 @@
 //! Administrators: clients that send random admin requests and check the replies against the directory's log.
 
 pub(crate) mod leases;
+mod sender;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,15 +21,14 @@ use haystack_wire::message::shared::{Change, UserEntry};
 use haystack_wire::unlisted_variant;
 
 use crate::actor::Record;
+use crate::check::journal::Moment;
 use crate::check::references::names;
 use crate::check::{Check, ensure};
 use crate::clock::Clock;
-use crate::scenario::SECONDS;
 use crate::scenario::admins::{AdminAction, Habits};
 use leases::LeaseChanger;
+use sender::Sender;
 
-/// The timeout of an admin request, slightly longer than the daemons' own.
-const TIMEOUT: u64 = 8 * SECONDS;
 /// Administrators stop splitting at this many partitions, because each one slows the run down.
 const PARTITIONS_MAX: usize = 20;
 
@@ -59,13 +59,18 @@ struct PendingRequest {
     since: usize,
     /// The plan that had been opened last.
     latest_plan: PlanId,
+    /// The key of the order in the journal, if it is there.
+    sent: Option<Moment>,
 }
 
 pub(crate) struct Administrator {
     pub(crate) core: Client,
     dice: Dice,
     habits: Habits,
+    pub(crate) sender: Sender,
     asked: Option<PendingRequest>,
+    /// The order that takes back the last one, if that is to be done.
+    reversal: Option<Order>,
     wakes: u64,
     leases: Option<LeaseChanger>,
     /// The pending request of a phase, such as one to raise the feature level.
@@ -88,11 +93,14 @@ impl Administrator {
     pub(crate) fn new(core: Client, habits: Habits, mut dice: Dice, now: u64) -> Self {
         let wakes = now + dice.wait(habits.think);
         let leases = habits.lease_think.map(|think| LeaseChanger::new(think, dice.fork(), now));
+        let sender = Sender::new(habits.is_hasty.then(|| dice.fork()));
         Self {
             core,
             dice,
             habits,
+            sender,
             asked: None,
+            reversal: None,
             wakes,
             leases,
             scripted: None,
@@ -159,22 +167,35 @@ impl Administrator {
     /// Sends a random request if one is due.
     pub(crate) fn begin(&mut self, now: u64, clock: Clock, record: &mut Record, dead: &BTreeSet<NodeId>) {
         if let Some(leases) = self.leases.as_mut().filter(|_| self.active) {
-            leases.begin(now, clock, &mut self.core, record.references.commands());
+            leases.begin(now, clock, &mut self.core, &mut self.sender, record);
         }
         if self.next_order() > now {
             return;
         }
         self.wakes = now + self.dice.wait(self.habits.think);
-        let Some(order) = self.draw(record, dead) else { return };
+        let is_reversal = self.reversal.is_some();
+        let Some(order) = self.take_reversal(record).or_else(|| self.draw(record, dead)) else { return };
         let dry = self.dice.chance(self.habits.dry);
         let request = AdminRequest::Order { order: order.clone(), dry };
-        let due = clock.at(now + TIMEOUT);
-        if let Ok(id) = self.core.submit(clock.at(now), Request::admin(AdminTarget::Any, request), due) {
+        if let Some(id) = self.sender.send(&mut self.core, now, clock, request.into(), is_reversal) {
             *record.orders.entry(("orders.sent", name(&order))).or_default() += 1;
             let since = record.references.commands().len();
             let latest_plan = record.references.orders.latest();
-            self.asked = Some(PendingRequest { id, order, dry, since, latest_plan });
+            let sent = if dry { None } else { record.journal.note_order(&order) };
+            if let Some(reversal) = record.references.map().and_then(|map| opposite(&order, map))
+                && let Some(due) = self.sender.reversal_time(now)
+            {
+                self.reversal = Some(reversal);
+                self.wakes = due;
+            }
+            self.asked = Some(PendingRequest { id, order, dry, since, latest_plan, sent });
         }
+    }
+
+    /// The order that takes back the last one, or else aborts a plan that the last one may have caused.
+    fn take_reversal(&mut self, record: &Record) -> Option<Order> {
+        let reversal = self.reversal.take()?;
+        Some(abort(&mut self.dice, record).filter(|_| self.dice.chance(300_000)).unwrap_or(reversal))
     }
 
     fn draw(&mut self, record: &Record, dead: &BTreeSet<NodeId>) -> Option<Order> {
@@ -196,7 +217,8 @@ impl Administrator {
                 accept_data_loss: false,
             },
             AdminAction::Retire => {
-                self.retires = node(&|node, state| draining(node, state) && !names(&map, node));
+                let is_hasty = self.habits.is_hasty;
+                self.retires = node(&|node, state| draining(node, state) && (is_hasty || !names(&map, node)));
                 return None;
             }
             AdminAction::Rebalance => Order::Rebalance,
@@ -207,10 +229,7 @@ impl Administrator {
                 let group = group(dice, &map)?;
                 Order::Lead { group, node: dice.pick(map.replicas_of(group)?)? }
             }
-            AdminAction::Abort => {
-                let plans = record.references.directory().plans().values();
-                Order::Abort { plan: dice.pick(&plans.map(|plan| plan.id).collect::<Vec<_>>())? }
-            }
+            AdminAction::Abort => abort(dice, record)?,
             AdminAction::Set => Order::Set(settings(dice, &map)),
         })
     }
@@ -223,9 +242,7 @@ impl Administrator {
             if self.scripted.take_if(|id| *id == completion.op).is_some() {
                 continue;
             }
-            let commands = record.references.commands();
-            if let Some(check) =
-                self.leases.as_mut().and_then(|leases| leases.end(who, &completion, commands))
+            if let Some(check) = self.leases.as_mut().and_then(|leases| leases.end(who, &completion, record))
             {
                 check?;
                 continue;
@@ -234,6 +251,9 @@ impl Administrator {
                 ensure!(false, Integrity, "{who} got an unexpected or duplicate answer");
                 return Ok(());
             };
+            if let Some(sent) = asked.sent {
+                record.journal.end(sent, &completion, record.references.directory())?;
+            }
             let part = match completion.outcome {
                 Ok(Answer::Admin(reply)) => match *reply {
                     AdminReply::Done(word) => {
@@ -266,6 +286,22 @@ impl Administrator {
         }
         Ok(())
     }
+}
+
+/// The order that takes back `order`, which is given while the cluster has this map.
+const fn opposite(order: &Order, map: &PartitionMap) -> Option<Order> {
+    match *order {
+        Order::Drain { node } | Order::Replace { old: node, .. } => Some(Order::Keep { node }),
+        Order::Keep { node } => Some(Order::Drain { node }),
+        Order::Degree { .. } => Some(Order::Degree { degree: map.degree }),
+        Order::Set(_) => Some(Order::Set(map.settings)),
+        _ => None,
+    }
+}
+
+fn abort(dice: &mut Dice, record: &Record) -> Option<Order> {
+    let plans = record.references.directory().plans().values();
+    Some(Order::Abort { plan: dice.pick(&plans.map(|plan| plan.id).collect::<Vec<_>>())? })
 }
 
 fn group(dice: &mut Dice, map: &PartitionMap) -> Option<GroupId> {

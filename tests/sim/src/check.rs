@@ -3,6 +3,7 @@
 pub(crate) mod cycles;
 pub(crate) mod excuses;
 mod hosts;
+pub(crate) mod journal;
 pub(crate) mod linear;
 pub(crate) mod maps;
 pub(crate) mod medium;

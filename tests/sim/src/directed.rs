@@ -49,6 +49,8 @@ pub(crate) enum Workload {
     Durable,
     DurableStorms,
     DurableChurn,
+    /// Combined runs in which orders are taken back.
+    Reversals,
     /// Only this workload of `--operations`, so that its own checker must catch the mutation.
     Operations(&'static str),
     /// Only this workload of `--redis`.
@@ -75,7 +77,7 @@ macro_rules! table {
         }
 
         impl Workload {
-            /// The workload of a mutation that has no schedule.
+            /// The workload that must catch a mutation, if there is one.
             pub(crate) const fn of(mutation: Mutation) -> Option<Self> {
                 match mutation {
                     $(Mutation::$mutation => Some($workload),)+
@@ -345,6 +347,11 @@ table! {
         StaleCompletion => Workload::DurableStorms,
         ViewUnlogged => Workload::DurableChurn,
         TombstoneUnlogged => Workload::DurableChurn,
+        OrderKeepsPlans => Workload::Reversals,
+        WithdrawalUnawaited => Workload::Reversals,
+        DrainForgotten => Workload::Reversals,
+        ChangeUnconfirmed => Workload::Reversals,
+        NeedlessChangeUnlogged => Workload::Reversals,
         RenewalIgnored => Workload::Operations("locks"),
         ExecutedTwice => Workload::Operations("counters"),
         WriteIgnoresLock => Workload::Operations("bank"),

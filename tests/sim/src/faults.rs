@@ -16,7 +16,7 @@
 //! | durable daemons | `power_cut`, `blackout`, `aimed_cut`, `failed_sync`, `full_disk`, `rot`, `conversion` |
 //! | shortages, with `--combined` | `stalled_disks`, `stalled_threads`, `full`; small disks with `eviction` |
 //! | releases | `versions`: some daemons also support a later wire version; `unknown_frames` |
-//! | changes | `joiners`, `turnover`, `meddle`: an admin request during a reconfiguration; `delay_publication`: the directory is cut off during a split; `lease_changes`: read leases are turned on, off, or to another length |
+//! | changes | `joiners`, `turnover`, `meddle`: an admin request during a reconfiguration; `reversals`: an order is delayed, times out, and is taken back; `delay_publication`: the directory is cut off during a split; `lease_changes`: read leases are turned on, off, or to another length |
 //! | inside a node | `message_lost`, `message_repeated`, `message_held`, `piece_lost`, `piece_repeated`; `answer_forgotten`: a write is appended again despite a cached reply; `large_call_refused`: a step of a large commit is refused |
 //!
 //! Links hide loss and duplication from the layers above, so `daemon/core/src/faults.rs` injects the last row's faults
@@ -80,6 +80,7 @@ mod forgery;
 pub(crate) mod hosts;
 mod leaders;
 mod network;
+mod orders;
 mod shortages;
 pub(crate) mod splits;
 mod views;

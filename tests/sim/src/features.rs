@@ -117,6 +117,9 @@ features! {
     Settings = "settings", 40 %, needs [],
         sets "min_replicas_for_writes repair_after max_concurrent_repairs snapshot_rate pause_repairs",
         shown by "orders.done/set";
+    /// An administrator gives up on delayed orders, takes orders back, and restarts drained nodes.
+    Reversals = "reversals", 40 %, needs [Churn],
+        sets "", shown by "fault/delayed_orders orders.done/keep";
     /// Links are encrypted.
     Encryption = "encryption", 35 %, needs [],
         sets "key_file insecure_listen_without_key", shown by "link/handshakes";

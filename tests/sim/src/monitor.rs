@@ -153,8 +153,8 @@ impl Monitor {
     }
 }
 
-/// Checks that the directory removes only lost nodes and admits no duplicate names. Reports new plans to the
-/// injector.
+/// Checks that the directory removes only lost nodes, admits no duplicate names, and follows the last orders. Reports new
+/// plans to the injector.
 fn check_directory(world: &mut World, injector: &mut Injector, who: &str) -> Check {
     let News { gone, released, duplicate_names, plans } = world.record.references.news();
     // A drained node that stops responding may be removed even if it is alive.
@@ -178,7 +178,7 @@ fn check_directory(world: &mut World, injector: &mut Injector, who: &str) -> Che
         Membership,
         "{who} admitted nodes with duplicate names: {duplicate_names:?}"
     );
-    Ok(())
+    world.record.journal.check(world.record.references.directory())
 }
 
 /// Checks that a cluster event reported by a daemon is true.

@@ -133,6 +133,7 @@ impl World {
         let keys = (0..scenario.load.keys).map(|n| format!("k{n}")).collect();
         let mut record = Record { keys, ..Record::default() };
         record.excuses.drift = scenario.drift;
+        record.journal.is_waived = !scenario.previous_release.is_empty();
         let mut net = Network::new(seed, scenario.network.healthy());
         net.connect(hosts.len(), |_, _| true);
         let mut world = Self {
@@ -328,6 +329,7 @@ impl World {
     pub(crate) fn mark_damaged(&mut self, at: usize) {
         if let Some(ledger) = &mut self.disks[at].ledger {
             ledger.is_damaged = true;
+            self.record.journal.forgetful_hosts.insert(at);
             self.roster.expendable.insert(ledger.node);
         }
     }

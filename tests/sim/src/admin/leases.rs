@@ -1,14 +1,16 @@
 //! Changes the cluster's read lease at random, as `haystackctl config set read_lease` does.
 
-use haystack_client::core::data::{Control, Request};
-use haystack_client::core::{AdminTarget, Answer, Client, Completion, OpId};
+use haystack_client::core::data::Control;
+use haystack_client::core::{Answer, Client, Completion, OpId};
 use haystack_core::directory::machine::DirectoryCommand;
 use haystack_kit::Dice;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 use haystack_wire::message::splitting::ModeSetting;
 
-use super::TIMEOUT;
+use super::sender::Sender;
+use crate::actor::Record;
+use crate::check::journal::Moment;
 use crate::check::{Check, ensure};
 use crate::clock::Clock;
 
@@ -22,6 +24,7 @@ struct PendingChange {
     setting: Setting,
     /// The number of commands that the directory had applied when the request was sent.
     since: usize,
+    sent: Moment,
 }
 
 /// The part of an administrator that changes the lease, independently of its other requests.
@@ -32,6 +35,8 @@ pub(super) struct LeaseChanger {
     think: u64,
     wakes: u64,
     asked: Option<PendingChange>,
+    /// The setting before the last change, if that change is to be taken back.
+    reversal: Option<Setting>,
 }
 
 /// The settings that these commands of the directory have stored, in order.
@@ -57,7 +62,7 @@ fn check_confirmed(who: &str, setting: Setting, commands: &[DirectoryCommand], s
 
 impl LeaseChanger {
     pub(super) fn new(think: u64, mut dice: Dice, now: u64) -> Self {
-        Self { wakes: now + dice.wait(think), dice, think, asked: None }
+        Self { wakes: now + dice.wait(think), dice, think, asked: None, reversal: None }
     }
 
     /// The time of the next request, unless one is pending.
@@ -66,7 +71,14 @@ impl LeaseChanger {
     }
 
     /// Sends a request if one is due.
-    pub(super) fn begin(&mut self, now: u64, clock: Clock, core: &mut Client, commands: &[DirectoryCommand]) {
+    pub(super) fn begin(
+        &mut self,
+        now: u64,
+        clock: Clock,
+        core: &mut Client,
+        sender: &mut Sender,
+        record: &mut Record,
+    ) {
         if self.wakes().is_none_or(|wakes| wakes > now) {
             return;
         }
@@ -74,27 +86,33 @@ impl LeaseChanger {
         // The extremes differ most if a grant is counted with the wrong length.
         let any = self.dice.range(LEASE_MIN.into(), LEASE_MAX.into()) as u16;
         let choices = [None, Some(0), Some(0), Some(LEASE_MIN), Some(LEASE_MAX), Some(any)];
-        let setting = choices[self.dice.index(choices.len())];
-        let request = ModeSetting::ReadLease(setting);
-        let sent = core.submit(
-            clock.at(now),
-            Request::Admin(AdminTarget::Any, Control::SetMode(request)),
-            clock.at(now + TIMEOUT),
-        );
-        self.asked = sent.ok().map(|id| PendingChange { id, setting, since: commands.len() });
+        let is_reversal = self.reversal.is_some();
+        let setting = self.reversal.take().unwrap_or_else(|| choices[self.dice.index(choices.len())]);
+        let Some(id) =
+            sender.send(core, now, clock, Control::SetMode(ModeSetting::ReadLease(setting)), is_reversal)
+        else {
+            return;
+        };
+        let since = record.references.commands().len();
+        self.asked = Some(PendingChange { id, setting, since, sent: record.journal.note_lease(setting) });
+        if let Some(due) = sender.reversal_time(now) {
+            self.reversal = Some(record.references.directory().mode().read_lease_ms);
+            self.wakes = due;
+        }
     }
 
     /// Checks a reply. Returns `None` if it belongs to another request.
-    pub(super) fn end(
-        &mut self,
-        who: &str,
-        completion: &Completion,
-        commands: &[DirectoryCommand],
-    ) -> Option<Check> {
+    pub(super) fn end(&mut self, who: &str, completion: &Completion, record: &mut Record) -> Option<Check> {
         let asked = self.asked.take_if(|asked| asked.id == completion.op)?;
         let is_done =
             matches!(&completion.outcome, Ok(Answer::Admin(reply)) if matches!(**reply, AdminReply::Done(_)));
-        Some(if is_done { check_confirmed(who, asked.setting, commands, asked.since) } else { Ok(()) })
+        let commands = record.references.commands();
+        let confirmed =
+            if is_done { check_confirmed(who, asked.setting, commands, asked.since) } else { Ok(()) };
+        Some(
+            confirmed
+                .and_then(|()| record.journal.end(asked.sent, completion, record.references.directory())),
+        )
     }
 }
 

@@ -1,4 +1,4 @@
-//! The simulator's self-test: each mutation must be caught by its schedules or its workload in `directed.rs`.
+//! The simulator's self-test: each mutation must be caught by each schedule and workload that it has in `directed.rs`.
 //!
 //! Each search runs in a child process, since a failed assertion may abort. LIVE violations do not count, because a
 //! mutation must be caught by the check of the rule that it breaks.
@@ -22,6 +22,11 @@ const VIEWS: u64 = 20_000;
 /// within the first few seeds.
 const TARGETED: u64 = 100;
 
+/// The flags of [`Workload::Reversals`]. They leave out costly workloads, what voids the rule or keeps orders from being
+/// acknowledged, and durable mode, in which a node rarely has a successor.
+const REVERSALS: &str = "--with reversals --with lease_changes --without operations --without redis \
+                         --without upgrade --without recovery --without storms --without durable";
+
 /// The violation that caught a mutation.
 #[derive(Clone, Debug)]
 struct Report {
@@ -41,6 +46,14 @@ struct Row {
     by_schedule: Option<Report>,
     /// The schedules that were written for this mutation, but do not catch it.
     missed_by: Vec<&'static str>,
+}
+
+impl Row {
+    /// Whether the mutation is caught, and by everything that the table names for it.
+    fn is_caught(&self) -> bool {
+        let needs_seed = Workload::of(self.mutation).is_some() || self.by_schedule.is_none();
+        self.missed_by.is_empty() && (self.by_seed.is_some() || !needs_seed)
+    }
 }
 
 /// Searches for every mutation, prints the results, and returns whether all were caught.
@@ -63,7 +76,7 @@ pub(crate) fn all_are_found(from: u64, seeds: Option<u64>, jobs: usize) -> bool 
     let mut rows = rows.into_inner().unwrap_or_else(PoisonError::into_inner);
     rows.sort_by_key(|row| row.mutation);
     print(&rows);
-    rows.iter().all(|row| (row.by_seed.is_some() || row.by_schedule.is_some()) && row.missed_by.is_empty())
+    rows.iter().all(Row::is_caught)
 }
 
 fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
@@ -96,6 +109,7 @@ fn search(mutation: &str, workload: Workload, from: u64, seeds: u64) -> Option<R
         Workload::Durable => run_seeds("durable", TARGETED, "--durable"),
         Workload::DurableStorms => run_seeds("storm", TARGETED, "--storms --durable"),
         Workload::DurableChurn => run_seeds("churn", TARGETED, "--churn --durable"),
+        Workload::Reversals => run_seeds("reversals", seeds, REVERSALS),
         Workload::Operations(name) => {
             run_seeds(name, TARGETED, &only("--operations", name, workloads().chain(["reference"])))
         }
@@ -194,11 +208,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_mutation_has_either_a_schedule_or_a_workload() {
+    fn each_mutation_has_a_schedule_or_a_workload() {
         for mutation in Mutation::all() {
             let has_schedule = Schedule::ALL.iter().any(|schedule| schedule.shows == Some(mutation));
-            assert_ne!(has_schedule, Workload::of(mutation).is_some(), "{mutation:?} in directed.rs");
+            assert!(has_schedule || Workload::of(mutation).is_some(), "{mutation:?} in directed.rs");
         }
+    }
+
+    #[test]
+    fn schedule_does_not_stand_in_for_a_workload() {
+        let report = reported("VIOLATION seed 1: LOG: x\n", false);
+        let is_caught = |mutation, by_seed| {
+            Row { mutation, by_seed, by_schedule: report.clone(), missed_by: Vec::new() }.is_caught()
+        };
+        assert!(is_caught(Mutation::DecideUnsynced, None));
+        assert!(!is_caught(Mutation::DrainForgotten, None));
+        assert!(is_caught(Mutation::DrainForgotten, report.clone()));
     }
 
     #[test]

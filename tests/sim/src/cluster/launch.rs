@@ -63,6 +63,7 @@ pub(super) fn start_process(sim: &mut Cluster, host: usize) -> Check {
                 haystack_resp::Config::default().timeout.as_millis() as u32,
             );
         }
+        sim.world.record.journal.note_start(host, node.id());
         node.set_fault_rates(sim.injector.buggify(&sim.world));
         Process::Daemon(Box::new(Daemon::new(node, later)))
     } else if sim.world.administrators().contains(&host) {

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use haystack_wire::ids::GroupId;
 use haystack_wire::message::shared::LocalConfig;
 
 use super::Cluster;
@@ -148,7 +149,7 @@ impl Cluster {
     }
 
     fn admin_turn(&mut self, at: usize, admin: &mut Administrator) -> Result<(u64, Option<u64>), Violation> {
-        let Self { world, monitor, .. } = self;
+        let Self { world, injector, monitor } = self;
         let now = world.now();
         let clock = world.hosts[at].clock;
         let local = clock.at(now);
@@ -159,7 +160,9 @@ impl Cluster {
         if !monitor.is_disabled {
             admin.end(&world.hosts[at].name, &mut world.record)?;
         }
+        admin.sender.coordinator = world.id_at(world.leader_of(GroupId::DIRECTORY));
         admin.begin(now, clock, &mut world.record, &(&world.roster.dead | &world.roster.expendable));
+        admin.sender.targets.drain(..).for_each(|target| injector.on_order(world, target));
         if admin.has_meddled() {
             world.count_fault(Fault::Meddle);
         }

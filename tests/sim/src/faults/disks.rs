@@ -81,6 +81,7 @@ impl Injector {
         world.disks[at].files = Disk::new(self.dice.fork());
         world.disks[at].shared = Default::default();
         world.roster.wiped = true;
+        world.record.journal.forgetful_hosts.insert(at);
     }
 
     /// Sometimes arms a power cut that interrupts the daemon's start or one of its first disk jobs.

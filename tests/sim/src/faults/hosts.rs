@@ -28,13 +28,15 @@ impl Injector {
         world.queue.push(soon, Event::Roll { host: next as u16 });
     }
 
-    /// Stops a drained node. Half of the time its host later starts a new node.
+    /// Stops a drained node. Half of the time its host later starts a new node. A hasty administrator does not wait for the
+    /// drain to complete, and always starts the host again.
     pub(crate) fn retire(&mut self, world: &mut World, node: NodeId) {
+        let is_hasty = world.scenario.admins.is_hasty;
         let is_drained = world.record.references.map().is_some_and(|map| !names(map, node));
-        let Some(at) = world.alive().get(&node).copied().filter(|_| is_drained) else { return };
+        let Some(at) = world.alive().get(&node).copied().filter(|_| is_drained || is_hasty) else { return };
         if stop_daemon(world, at) {
             world.coverage.add("churn", "retired", 1);
-            if world.dice.coin() {
+            if !is_hasty && world.dice.coin() {
                 world.roster.retired.insert(at);
             }
         }

@@ -34,6 +34,7 @@ impl Injector {
     /// May schedule faults for a reconfiguration that the directory has just planned.
     pub(crate) fn on_plan(&mut self, world: &mut World, plan: &Plan) {
         self.meddle(world);
+        self.delay(world, world.leader_of(plan.group));
         if !self.triggers(world, Fault::Turnover) {
             return;
         }

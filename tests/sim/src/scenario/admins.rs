@@ -21,6 +21,8 @@ pub(crate) struct Habits {
     pub(crate) lease_think: Option<u64>,
     /// Whether changing the read lease and the feature level are the administrators' only tasks.
     pub(crate) is_mode_only: bool,
+    /// Whether the administrators give up on orders early, and take many of them back at once.
+    pub(crate) is_hasty: bool,
 }
 
 impl Habits {
@@ -48,6 +50,23 @@ impl Habits {
     pub(super) fn change_leases(&mut self, dice: &mut Dice) {
         self.require_one();
         self.lease_think = Some(dice.magnitude(200 * MILLIS, 5 * SECONDS));
+    }
+
+    /// Leaves one hasty administrator, with frequent orders that can be taken back. A second one would blur which order is last.
+    pub(super) fn hasten(&mut self, dice: &mut Dice) {
+        self.administrators = 1;
+        self.is_mode_only = false;
+        self.is_hasty = true;
+        self.think = dice.range(80, 200) * MILLIS;
+        self.lease_think = self.lease_think.map(|_| self.think);
+        for (action, weight) in [
+            (AdminAction::Drain, 20),
+            (AdminAction::Keep, 10),
+            (AdminAction::Degree, 10),
+            (AdminAction::Retire, 20),
+        ] {
+            self.actions[action as usize] = weight;
+        }
     }
 }
 

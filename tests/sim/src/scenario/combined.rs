@@ -187,6 +187,11 @@ fn set_administrators(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut S
     if let Some(mut dice) = drawn(Feature::LeaseChanges) {
         admins.change_leases(&mut dice);
     }
+    if let Some(mut dice) = drawn(Feature::Reversals) {
+        admins.hasten(&mut dice);
+        // A drain is refused unless a node is spare, even while another one restarts.
+        scenario.shape.founders = scenario.shape.founders.max(5);
+    }
     // An administrator changes the zones, and adds the user of an encrypted cluster.
     if scenario.has_roles || scenario.sealed && !scenario.caches.is_empty() {
         admins.require_one();

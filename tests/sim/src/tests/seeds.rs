@@ -80,6 +80,19 @@ fn safety_and_liveness_hold_under_membership_churn() {
 
 #[test]
 #[ignore = "tests/run simulations"]
+fn the_last_order_holds_under_faults_and_restarts() {
+    let with = vec![Feature::Reversals, Feature::LeaseChanges];
+    let without = ["upgrade", "operations", "redis"].map(Into::into).into();
+    let soak = passing_seeds(6, &Options { combined: true, with, without, ..Options::default() });
+    for name in ["drain", "keep", "degree"] {
+        assert!(soak.coverage.get("orders.done", name) > 0, "never acknowledged: {name}");
+        assert!(soak.coverage.get("orders.unanswered", name) > 0, "never timed out: {name}");
+    }
+    assert!(soak.coverage.get("churn", "retired") > 0, "no drained node was stopped");
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
 fn expiry_transaction_watch_and_lock_workloads_pass_their_checks_under_faults() {
     let reached = in_both_modes(&Options { operations: true, ..Options::default() });
     for name in [
