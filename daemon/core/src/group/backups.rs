@@ -89,8 +89,18 @@ impl Backups {
         self.pace.rate
     }
 
+    /// Whether a request may lead to a new hold. A late repetition does not, and neither does a probe that must wait.
+    pub(super) fn may_hold(&self, now: Instant, request: &BackupRequest) -> bool {
+        let must_wait = request.step == Step::Probe && self.refuses_probes(now);
+        !must_wait && !self.has_frozen(request.backup)
+    }
+
+    fn refuses_probes(&self, now: Instant) -> bool {
+        self.running() == ATTEMPTS_MAX || self.timer.is_busy(now)
+    }
+
     /// Whether this replica has already frozen a state for the attempt.
-    pub(super) fn has_frozen(&self, id: u64) -> bool {
+    fn has_frozen(&self, id: u64) -> bool {
         self.attempts.iter().any(|attempt| attempt.id == id)
     }
 
@@ -145,7 +155,7 @@ impl Backups {
         if let Err(refusal) = check_current(cx.replica, request.slots) {
             return Action::Refuse(refusal);
         }
-        if self.running() == ATTEMPTS_MAX || self.timer.is_busy(cx.now) {
+        if self.refuses_probes(cx.now) {
             return Action::Refuse(Refusal::Overloaded);
         }
         self.timer.on_probe(cx.now, request.backup);

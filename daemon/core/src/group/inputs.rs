@@ -166,11 +166,12 @@ impl Group {
         sink: &mut Sink,
     ) -> Handled {
         let cx = &mut Context { now, replica: &mut self.replica, clock: &mut self.clock, sink };
-        // A late repetition freezes nothing, so it need not wait for large commits or delay them.
-        let is_new =
-            |request: &BackupRequest| !self.backups.as_ref().is_some_and(|it| it.has_frozen(request.backup));
+        // Any other request freezes nothing, so it need not wait for large commits. Nor may it delay them: they would keep
+        // their keys locked throughout a cool-down, which exists to let writes run.
+        let may_hold =
+            |request: &BackupRequest| self.backups.as_ref().is_none_or(|it| it.may_hold(now, request));
         let action = match decode_whole(request, "backup request") {
-            Ok(request) if is_new(&request) && self.large.delays_backup(cx, &request) => {
+            Ok(request) if may_hold(&request) && self.large.delays_backup(cx, &request) => {
                 Action::Refuse(Refusal::Overloaded)
             }
             Ok(request) => self.backups.get_or_insert_default().step(cx, &mut self.transfer, &request),

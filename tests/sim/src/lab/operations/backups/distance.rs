@@ -82,6 +82,31 @@ impl Busy {
         });
     }
 
+    /// Repeats a large commit in each partition, and returns the count of those that have ended.
+    fn begin_large_commits(&mut self) -> Rc<Cell<u64>> {
+        let commits = Rc::new(Cell::new(0));
+        for slot in SLOTS {
+            let stop = Rc::clone(&self.is_over);
+            let commits = Rc::clone(&commits);
+            spawn(&mut self.sim, 0, move |mut io| async move {
+                let keys: [Bytes; 1] = [large::key(slot, 0)];
+                while !stop.get() {
+                    let Some(mut draft) = Draft::begin(&mut io, &keys).await? else { continue };
+                    draft.edit(
+                        (&keys[0], None),
+                        Type::SortedSet,
+                        &[],
+                        (0..PLACES).map(|place| (place, true)),
+                    );
+                    draft.commit(&mut io).await?;
+                    commits.update(|commits| commits + 1);
+                }
+                Ok(())
+            });
+        }
+        commits
+    }
+
     /// Checks all backups against the logs and the bank's total, and returns their number.
     fn finish(&mut self) -> Result<usize, Violation> {
         await_idle(&mut self.sim, 1)?;
@@ -183,20 +208,29 @@ fn backup_finishes_although_every_hold_or_release_is_late() -> Check {
 #[ignore = "tests/run long"]
 fn distant_backup_finishes_under_constant_large_commits() -> Check {
     let mut busy = Busy::start(20 * MILLIS)?;
-    for slot in SLOTS {
-        let stop = Rc::clone(&busy.is_over);
-        spawn(&mut busy.sim, 0, move |mut io| async move {
-            let keys: [Bytes; 1] = [large::key(slot, 0)];
-            while !stop.get() {
-                let Some(mut draft) = Draft::begin(&mut io, &keys).await? else { continue };
-                draft.edit((&keys[0], None), Type::SortedSet, &[], (0..PLACES).map(|place| (place, true)));
-                draft.commit(&mut io).await?;
-            }
-            Ok(())
-        });
-    }
+    busy.begin_large_commits();
     busy.sim.pass(SECONDS)?;
     busy.begin_backup(Rc::new(RefCell::new(Gate { lag: 1_500 * MILLIS, ..Gate::default() })));
+    assert_eq!(busy.finish()?, 1);
+    Ok(())
+}
+
+/// The holds expire after about 150 ms, and their cool-down ends 600 ms later. Meanwhile, the next attempt probes in vain.
+#[test]
+#[ignore = "tests/run long"]
+fn large_commits_go_on_during_the_cool_down_after_a_hold() -> Check {
+    let mut busy = Busy::start(MILLIS)?;
+    let commits = busy.begin_large_commits();
+    let filter = |request: &BackupRequest| request.step == Step::Release;
+    let gate = Rc::new(RefCell::new(Gate { filter: Some(Box::new(filter)), ..Gate::default() }));
+    busy.begin_backup(Rc::clone(&gate));
+    busy.sim.await_state("the backup reaches its gate", |_| !gate.borrow().waiting.is_empty())?;
+    busy.sim.pass(200 * MILLIS)?;
+    gate.borrow_mut().filter = None;
+    busy.sim.pass(250 * MILLIS)?;
+    let before = commits.get();
+    busy.sim.pass(200 * MILLIS)?;
+    assert!(commits.get() > before, "refused probes keep large commits from being decided");
     assert_eq!(busy.finish()?, 1);
     Ok(())
 }
