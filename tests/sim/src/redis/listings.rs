@@ -12,6 +12,7 @@ use super::histories::listings::UNITS_PER_SET;
 use super::replies::{number, unexpected};
 use super::units;
 use crate::check::{Check, Violation};
+use crate::scenario::gateways::TINY_KEYS_MAX;
 
 /// The clients of all gateways start a burst at each multiple of this many think times.
 const BURST_PERIOD: u64 = 4;
@@ -19,6 +20,8 @@ const BURST_PERIOD: u64 = 4;
 const BURST_LISTINGS_MAX: u64 = 2;
 /// The most writes of a client in one burst.
 const BURST_WRITES_MAX: u64 = 6;
+/// The keys of the longest MSET. It is a large commit in every run that lowers the keys of one log entry.
+const MSET_KEYS_MAX: u64 = TINY_KEYS_MAX + 1;
 
 /// Waits for the next burst, and returns whether the workload should continue.
 async fn await_burst(io: &mut Connection) -> bool {
@@ -126,7 +129,7 @@ pub(super) async fn write(mut io: Connection) -> Check {
 }
 
 async fn overtake(io: &mut Connection, prefix: &str, key: &str) -> Check {
-    let count = io.dice.pick(&[1, 1, 1, 2, 5]).unwrap_or(1);
+    let count = io.dice.pick(&[1, 1, 1, 2, MSET_KEYS_MAX]).unwrap_or(1);
     let added = new_keys(io, prefix, count);
     let name = if count > 1 { "MSET" } else { ["SET", "SADD"][io.dice.index(2)] };
     let write = added.iter().fold(name.to_owned(), |line, key| format!("{line} {key} 1"));

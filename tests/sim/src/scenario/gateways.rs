@@ -184,6 +184,9 @@ pub(crate) fn default_bulk() -> Bulk {
     Bulk::new(4 << 30, SCRIPT_TIMEOUT)
 }
 
+/// The highest number of keys that [`tiny_bulk`] draws as a threshold.
+pub(crate) const TINY_KEYS_MAX: u64 = 16;
+
 /// Draws thresholds at which the workloads' commands go to the bulk lane, maybe a ceiling under which they wait for
 /// memory, and whether a seed without `--combined` uses them.
 pub(super) fn tiny_bulk(dice: &mut Dice) -> (Bulk, Option<u64>, bool) {
@@ -191,7 +194,7 @@ pub(super) fn tiny_bulk(dice: &mut Dice) -> (Bulk, Option<u64>, bool) {
     let mut lower =
         |limit: usize, least, most| if dice.coin() { dice.magnitude(least, most) as usize } else { limit };
     let Bulk { small, requests, .. } = &mut bulk;
-    small.keys = lower(small.keys, 2, 16);
+    small.keys = lower(small.keys, 2, TINY_KEYS_MAX);
     small.probed_keys = small.keys;
     small.read_rows = lower(small.read_rows as usize, 16, 256) as u64;
     small.edited_rows = lower(small.edited_rows as usize, 4, 256) as u64;
