@@ -67,7 +67,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 #[derive(StructOpt)]
 #[structopt(about = "Benchmark a stormy-haystack cluster")]
 enum Command {
-    /// Run a closed-loop workload against a running cluster
+    /// Run a closed-loop workload against a running cluster, and leave its `bench-` keys there
     Load(LoadOptions),
     /// Write the keys with which `redis` and `zones` fill their stores to a running Redis port
     Fill {
