@@ -166,8 +166,8 @@ impl Group {
         sink: &mut Sink,
     ) -> Handled {
         let cx = &mut Context { now, replica: &mut self.replica, clock: &mut self.clock, sink };
-        // Any other request freezes nothing, so it need not wait for large commits. Nor may it delay them: they would keep
-        // their keys locked throughout a cool-down, which exists to let writes run.
+        // A request that leads to no hold need not wait for large commits. Nor may it delay them: they would keep their
+        // keys locked throughout a cool-down, which exists to let writes run.
         let may_hold =
             |request: &BackupRequest| self.backups.as_ref().is_none_or(|it| it.may_hold(now, request));
         let action = match decode_whole(request, "backup request") {
