@@ -17,13 +17,6 @@ fn transfer(sim: &mut LinkSim) -> (usize, haystack_base::time::Duration) {
     (arrived.max().unwrap(), sim.now - start)
 }
 
-/// Sends enough packets to enable jumbo frame probes.
-fn use_much(sim: &mut LinkSim) {
-    while sim.stats(0).datagrams_out < 13_000 {
-        transfer(sim);
-    }
-}
-
 #[test]
 #[ignore = "tests/run full-size"]
 fn datagram_size_grows_to_the_path_mtu() {
@@ -35,9 +28,29 @@ fn datagram_size_grows_to_the_path_mtu() {
     }
     let mut jumbo = LinkSim::pair_at(2, true, 5 * MS);
     jumbo.network.faults.mtu = 9000;
-    assert_eq!(transfer(&mut jumbo).0, 1472, "jumbo frames are rare, and tried only where much is sent");
-    use_much(&mut jumbo);
+    jumbo.send(0, 1, Class::Bulk, 1 << 20).unwrap();
+    jumbo.run(SECOND);
+    assert_eq!(jumbo.stats(0).mtu_probes, 2, "jumbo frames are rare, and tried only where much is sent");
     assert_eq!(transfer(&mut jumbo).0, 8972);
+}
+
+#[test]
+#[ignore = "tests/run full-size"]
+fn datagram_size_returns_soon_after_heavy_loss() {
+    for seed in 0..4 {
+        let mut sim = LinkSim::pair_at(seed, false, MS);
+        sim.network.faults.mtu = 9000;
+        transfer(&mut sim);
+        sim.network.faults.loss = 0.3;
+        for _ in 0..200 {
+            sim.send(0, 1, Class::Bulk, 30_000).unwrap();
+            sim.run(100 * MS);
+        }
+        assert!(sim.stats(0).paths_narrowed > 0, "seed {seed}");
+        sim.network.faults.loss = 0.0;
+        sim.run(10 * SECOND);
+        assert_eq!(transfer(&mut sim).0, 8972, "seed {seed}");
+    }
 }
 
 #[test]
@@ -76,7 +89,7 @@ fn mtu_black_hole_is_detected_while_medium_datagrams_arrive() {
     for (before, after, long, fits) in [(8972, 1472, 8000, 1300), (1472, 1372, 1420, 1300)] {
         let mut sim = LinkSim::pair_at(5, true, 5 * MS);
         sim.network.faults.mtu = before;
-        use_much(&mut sim);
+        assert_eq!(transfer(&mut sim).0, before);
         sim.network.faults.mtu = after;
         for _ in 0..20 {
             for len in [long, fits] {
