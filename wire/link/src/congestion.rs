@@ -3,6 +3,7 @@
 mod cubic;
 mod model;
 mod pacer;
+mod random_loss;
 mod slow_start;
 
 use core::fmt::Debug;
@@ -45,6 +46,8 @@ pub(super) struct LossSample {
     pub(super) lost: u64,
     /// Bytes still in flight.
     pub(super) in_flight: u64,
+    /// Whether the smoothed RTT shows a queue on the path.
+    pub(super) has_queue: bool,
 }
 
 /// Decides how many bytes may be in flight on one path.

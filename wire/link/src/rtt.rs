@@ -88,6 +88,13 @@ impl Rtt {
         (self.min < u64::MAX).then(|| span(self.min))
     }
 
+    /// Whether the smoothed RTT exceeds the shortest by more than an eighth, plus the noise of event loops.
+    pub(super) fn shows_queue(&self) -> bool {
+        // A switch in a data center overflows within less than a timer's tick, so a doubled RTT is never noise.
+        let noise = self.min.min(nanos(GRANULARITY));
+        self.smoothed.saturating_sub(self.min) > self.min / 8 + noise
+    }
+
     /// The shortest round trip since the last call.
     pub(super) fn take_recent_min(&mut self) -> Option<Duration> {
         let min = core::mem::replace(&mut self.recent_min, u64::MAX);

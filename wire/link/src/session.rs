@@ -454,7 +454,8 @@ impl Link {
         }
         if let Some(newest_sent_at) = lost.newest {
             let in_flight = path.sent.in_flight();
-            let sample = LossSample { now, newest_sent_at, lost: lost.bytes, in_flight };
+            let has_queue = path.rtt.shows_queue();
+            let sample = LossSample { now, newest_sent_at, lost: lost.bytes, in_flight, has_queue };
             if path.congestion.on_loss(&sample) {
                 path.sent.begin_recovery(lost.packets);
             }

@@ -1,7 +1,9 @@
-//! CUBIC (RFC 9438) in integer arithmetic, for determinism.
+//! CUBIC (RFC 9438) in integer arithmetic, for determinism. Unlike in the RFC, a small window survives
+//! [random loss](super::random_loss).
 
 use haystack_base::time::{Duration, Instant};
 
+use super::random_loss::RandomLoss;
 use super::slow_start::SlowStart;
 use super::{AckSample, Controller, LossSample, initial_window, minimum_window};
 
@@ -54,6 +56,7 @@ pub(crate) struct Cubic {
     /// pausing (proportional rate reduction, RFC 6937).
     recovery_window: u64,
     before: Option<Before>,
+    random_loss: RandomLoss,
 }
 
 impl Cubic {
@@ -131,6 +134,7 @@ impl Controller for Cubic {
     }
 
     fn on_ack(&mut self, sample: &AckSample) {
+        self.random_loss.on_ack(sample.acked);
         self.recovery_window = self.recovery_window.saturating_sub(sample.acked - reduced(sample.acked));
         if self.recovery_since.is_some_and(|since| sample.largest_sent_at <= since) {
             return;
@@ -149,6 +153,10 @@ impl Controller for Cubic {
     }
 
     fn on_loss(&mut self, sample: &LossSample) -> bool {
+        let tolerated = self.random_loss.on_loss(sample, self.window, self.packet);
+        if tolerated.is_some_and(|tolerated| self.window <= tolerated) {
+            return false;
+        }
         if self.recovery_since.is_some_and(|since| sample.newest_sent_at <= since) {
             return false;
         }
@@ -156,7 +164,7 @@ impl Controller for Cubic {
         self.recovery_since = Some(sample.now);
         // Fast convergence: a loss below the previous W_max releases bandwidth to other flows (section 4.7).
         self.plateau = if self.window < self.plateau { self.window * 17 / 20 } else { self.window };
-        self.window = reduced(self.window).max(minimum_window(self.packet));
+        self.window = reduced(self.window).max(tolerated.unwrap_or(minimum_window(self.packet)));
         self.threshold = self.window;
         self.recovery_window = sample.in_flight;
         self.epoch = None;
@@ -223,7 +231,7 @@ mod tests {
     }
 
     fn lost(now: u64, sent: u64, in_flight: u64) -> LossSample {
-        LossSample { now: at(now), newest_sent_at: at(sent), lost: 1200, in_flight }
+        LossSample { now: at(now), newest_sent_at: at(sent), lost: 1200, in_flight, has_queue: true }
     }
 
     /// Acknowledges a full window in each of `count` round trips. Returns the window after each, in packets.

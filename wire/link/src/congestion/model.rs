@@ -395,7 +395,13 @@ mod tests {
         /// Reports the loss of a packet that was just sent.
         fn lose(&mut self) -> bool {
             self.now += MS;
-            let lost = LossSample { now: self.now, newest_sent_at: self.now, lost: 1200, in_flight: 50_000 };
+            let lost = LossSample {
+                now: self.now,
+                newest_sent_at: self.now,
+                lost: 1200,
+                in_flight: 50_000,
+                has_queue: false,
+            };
             self.model.on_loss(&lost)
         }
     }
@@ -429,7 +435,13 @@ mod tests {
         let noticed = flow.now;
         let now = flow.now + RTT;
         let mut lose = |newest_sent_at| {
-            flow.model.on_loss(&LossSample { now, newest_sent_at, lost: 1200, in_flight: 50_000 })
+            flow.model.on_loss(&LossSample {
+                now,
+                newest_sent_at,
+                lost: 1200,
+                in_flight: 50_000,
+                has_queue: false,
+            })
         };
         assert!(!lose(noticed));
         assert!(lose(noticed + MS));
