@@ -17,7 +17,7 @@ const PACKETS: [usize; 3] = [1400, 1500, 9000];
 const IPV4_HEADERS: u8 = 28;
 const IPV6_HEADERS: u8 = 48;
 /// Jumbo frames are rare, and failed probes raise the remote's loss estimate. This size is therefore probed only after
-/// [`JUMBO_AFTER`] packets, when three losses are negligible.
+/// [`JUMBO_AFTER`] packets, on links so busy that the estimate soon forgets three losses.
 const JUMBO: usize = 9000;
 const JUMBO_AFTER: u64 = 1_000;
 /// Lost probes after which a size is abandoned (RFC 8899, section 5.1.2).

@@ -153,7 +153,8 @@ impl Controller for Cubic {
     }
 
     fn on_loss(&mut self, sample: &LossSample) -> bool {
-        let tolerated = self.random_loss.on_loss(sample, self.window, self.packet);
+        // Below the threshold, the window is small because it starts afresh, and not because losses have reduced it.
+        let tolerated = self.random_loss.on_loss(sample, self.window.max(self.threshold), self.packet);
         if tolerated.is_some_and(|tolerated| self.window <= tolerated) {
             return false;
         }
@@ -270,6 +271,16 @@ mod tests {
         (0..9)
             .for_each(|round| assert!(cubic.on_loss(&lost(300 + 2 * round, 299 + 2 * round, 0)), "{round}"));
         assert_eq!(cubic.window(), 2400);
+    }
+
+    #[test]
+    fn window_that_no_loss_has_reduced_is_not_tolerated() {
+        let mut cubic = Cubic::new(1200);
+        cubic.set_packet(9000);
+        cubic.on_ack(&acked(1, 18_000));
+        let unqueued = |now| LossSample { has_queue: false, ..lost(now, now - 1, 0) };
+        assert!(cubic.on_loss(&unqueued(200)), "four jumbo packets, but the first loss");
+        assert!(!cubic.on_loss(&unqueued(400)));
     }
 
     #[test]

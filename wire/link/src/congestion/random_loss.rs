@@ -14,10 +14,11 @@ const WINDOW_PACKETS: u64 = 64;
 /// A verdict expires after this many packets have arrived. The window must then fall again to renew it, which takes
 /// only a few round trips if the loss is still random.
 const VERDICT_PACKETS: u64 = 10_000;
-/// Losing more than one byte in this many is always congestion.
-const HEAVY_ONE_IN: u64 = 8;
+/// Losing more than one byte in this many is always congestion. So a wrong verdict cannot keep the loss at the tenth
+/// at which a host counts as impaired.
+const HEAVY_ONE_IN: u64 = 12;
 /// The `excess` at which loss is heavy, in packets. Chance alone rarely reaches it.
-const EXCESS_PACKETS: u64 = 64;
+const EXCESS_PACKETS: u64 = 96;
 
 /// The recent losses of one path. All fields count bytes.
 #[derive(Debug, Default)]
@@ -35,7 +36,8 @@ impl RandomLoss {
         self.excess = self.excess.saturating_sub(acked);
     }
 
-    /// Records a loss. If it is random, returns the window below which it must cause no reduction.
+    /// Records a loss after earlier ones have reduced the window to `window`. If it is random, returns the window below
+    /// which it must cause no reduction.
     pub(super) fn on_loss(&mut self, sample: &LossSample, window: u64, packet: u64) -> Option<u64> {
         let heavy = EXCESS_PACKETS * packet;
         // The cap lets a path recover soon after a long time of heavy loss.
@@ -93,7 +95,7 @@ mod tests {
         let mut losses = RandomLoss::default();
         assert!(is_random(&mut losses, 1, 7, false));
         assert!((0..100).all(|_| !is_random(&mut losses, 10, 2, false)));
-        assert!((0..50).all(|_| !is_random(&mut losses, 1, 60, false)));
+        assert!((0..20).all(|_| !is_random(&mut losses, 1, 60, false)));
         assert!(is_random(&mut losses, 1, 7, false));
     }
 }
