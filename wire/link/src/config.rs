@@ -32,7 +32,7 @@ pub fn base_mtu(addr: SocketAddr) -> usize {
 /// The congestion control algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Congestion {
-    /// CUBIC (RFC 9438): loss-based, like TCP. Suits networks without random loss.
+    /// CUBIC (RFC 9438): loss-based, like TCP. Tolerates light random loss on short paths.
     #[default]
     Cubic,
     /// A BBR-like model of bandwidth and RTT, which tolerates random loss.

@@ -306,7 +306,8 @@ mod tests {
         assert!(!lose(&mut mtu, &mut now, 1472) && !lose(&mut mtu, &mut now, 1472));
         assert!(lose(&mut mtu, &mut now, 1472));
         assert_eq!(mtu.get(), 1200);
-        assert_eq!(search(&mut mtu, &mut now, 1372)[..4], [1372, 1472, 1472, 1472]);
+        // The search lasts long enough to try the lost size twice.
+        assert_eq!(search(&mut mtu, &mut now, 1372), [1372, 1472, 1472, 1472, 1472, 1472, 1472]);
         assert_eq!(mtu.get(), 1372, "what fits is found at once");
     }
 }
