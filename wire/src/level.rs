@@ -45,6 +45,11 @@ levels! {
         ConfirmedChanges,
         /// A leader accepts a request for a view with the same voters, by which the coordinator withdraws a plan.
         WithdrawnPlans,
+        /// A time to live can count from [an instant](crate::message::data::Expiry::Since) of a read, and replicas tell each
+        /// other [the age](crate::message::PeerMessage::StampAge) of their last time stamp.
+        ExactDeadlines,
+        /// The store knows [locks](crate::message::data::Test::Lock) and [registrations](crate::message::data::Test::Lease).
+        Leases,
     }
 }
 

@@ -368,6 +368,16 @@ pub enum PeerMessage {
     Action(Box<Action>),
     /// What caches can free on the sender, and the room that is needed. Class 1: each report replaces the previous one.
     Caches(Box<CacheReport>),
+    /// The age of the last time stamp in the sender's log. It precedes the sender's promises and log entries that arrive late.
+    /// Class 0. It needs feature level 10.
+    StampAge {
+        /// The partition.
+        group: GroupId,
+        /// The time stamp, in microseconds on the partition's clock.
+        stamp: u64,
+        /// The least time since it was made, in microseconds.
+        age: u64,
+    },
     /// The use of cached keys. Class 3.
     Recency(Box<RecencyMessage>),
     /// Whether a site was promoted while a node was down. Class 1, so that the map precedes the answer.
@@ -585,6 +595,7 @@ tagged!(PeerMessage {
     46 => Site(message: Boxed),
     47 => NodeReport { mark: Mark, report: Boxed },
     48 => ForwardFor { token: Plain, caller: Plain, vote: Maybe(Plain), request: Boxed },
+    49 => StampAge { group: Plain, stamp: format::Counter, age: format::Counter },
 });
 
 tagged!(ClientMessage {

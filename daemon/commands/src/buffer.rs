@@ -35,7 +35,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use haystack_wire::message::data::{Action, Date, Expiry, Item, Op, UNCOMMITTED};
+use haystack_wire::message::data::{Action, Date, Expiry, Item, Op, TTL_MAX_MS, UNCOMMITTED};
 use haystack_wire::message::rows::{Base, Edit, Index, RowState, Select, Type};
 use haystack_wire::slot::slot_of;
 use serde::{Deserialize, Serialize};
@@ -87,7 +87,7 @@ impl From<Item> for Entry {
 }
 
 impl Entry {
-    /// The Unix time at which the key expires. Without a date, it depends on the clock of the caller.
+    /// The Unix time at which the key expires. `now_ms` is the date from which its time to live is measured.
     pub(crate) fn expires_at(&self, now_ms: u64) -> Option<u64> {
         self.ttl_ms.map(|ms| self.date.map_or(now_ms.saturating_add(ms), Date::get))
     }
@@ -231,9 +231,10 @@ impl Cell {
         self.changed_blocks = None;
     }
 
-    fn expire(&mut self, expiry: Expiry) {
+    fn expire(&mut self, expiry: Expiry, unix_ms: Option<u64>) {
         if let Some(entry) = self.entry.as_mut().filter(|_| expiry != Expiry::Keep) {
-            entry.ttl_ms = expiry.new_ttl_ms();
+            let until_date = expiry.date().zip(unix_ms).map(|(date, now)| date.get().saturating_sub(now));
+            entry.ttl_ms = until_date.map(|ms| ms.min(TTL_MAX_MS)).or(expiry.new_ttl_ms());
             entry.date = expiry.date();
             self.has_new_deadline = true;
         }
@@ -311,6 +312,9 @@ pub struct WriteBuffer {
     pub seed: u64,
     /// Whether a command has asked for the fencing token of an uncommitted write.
     pub lacks_token: bool,
+    /// The date from which the times to live are measured, unless that is the [command's own](crate::context::Context).
+    #[serde(skip)]
+    pub unix_ms: Option<u64>,
 }
 
 /// A random number below `bound`, by SplitMix64. Unlike the gateway's generator, it costs nothing to seed.
@@ -520,14 +524,14 @@ impl WriteBuffer {
                 self.meter.free(cell.entry.as_ref().map_or(0, |old| costs::own_bytes(&old.value)));
                 self.meter.hold(costs::own_bytes(&value));
                 cell.fill(value, None);
-                cell.expire(expiry);
+                cell.expire(expiry, self.unix_ms);
             }
             (Write::Patch(offset, bytes), _) => {
                 let changed = cell.blocks_after(offset, bytes.len()).filter(|_| self.limits.allows_patches);
                 self.written_bytes += cell.patch(offset, bytes, &mut self.meter);
                 cell.changed_blocks = changed.map(Box::new);
             }
-            (Write::Expire(expiry), _) => cell.expire(expiry),
+            (Write::Expire(expiry), _) => cell.expire(expiry, self.unix_ms),
             (Write::Delete, _) => drop(cell.take()),
             (Write::Take(from), _) => {
                 *cell = Cell {

@@ -18,7 +18,8 @@ pub const GENERIC: u8 = b'g';
 pub(crate) const STRING: u8 = b'$';
 pub(crate) const LIST: u8 = b'l';
 pub(crate) const SET: u8 = b's';
-pub(crate) const HASH: u8 = b'h';
+/// The class of hash commands.
+pub const HASH: u8 = b'h';
 pub(crate) const SORTED_SET: u8 = b'z';
 pub(crate) const STREAM: u8 = b't';
 pub(crate) const NEW: u8 = b'n';
@@ -80,7 +81,8 @@ impl EventClasses {
 
     /// Whether a key or a field that expires, or a key that is evicted, can cause a notification.
     pub const fn covers_expiry(self) -> bool {
-        self.0 & CHANNELS != 0 && (self.has(EXPIRED) || self.has(EVICTED) || self.has(GENERIC))
+        self.0 & CHANNELS != 0
+            && (self.has(EXPIRED) || self.has(EVICTED) || self.has(GENERIC) || self.has(HASH))
     }
 }
 

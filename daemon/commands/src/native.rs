@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::message::data::{
-    Action, Condition, Expiry, Op, OpResult, Test, Transaction, parse_number,
+    Action, Condition, Date, Expiry, Op, OpResult, Test, Transaction, parse_number,
 };
 use serde::{Deserialize, Serialize};
 
@@ -125,7 +125,9 @@ impl Change {
     const fn events(&self) -> &'static [Event] {
         match self {
             Self::None | Self::Delete => &[],
-            Self::Put(_, Expiry::After(_) | Expiry::At { .. }) => &[(STRING, "set"), (GENERIC, "expire")],
+            Self::Put(_, Expiry::After(_) | Expiry::At { .. } | Expiry::Since { .. }) => {
+                &[(STRING, "set"), (GENERIC, "expire")]
+            }
             Self::Put(..) => &[(STRING, "set")],
             Self::Expire(Expiry::Never) => &[(GENERIC, "persist")],
             Self::Expire(_) => &[(GENERIC, "expire")],
@@ -163,7 +165,7 @@ impl When {
         }
     }
 
-    fn holds(&self, entry: Option<&Entry>) -> bool {
+    fn holds(&self, entry: Option<&Entry>, unix_ms: Option<u64>) -> bool {
         entry.map_or(matches!(self, Self::Absent), |entry| match self {
             Self::Absent => false,
             Self::Present => true,
@@ -171,10 +173,12 @@ impl When {
             Self::TtlBetween(min, max) => {
                 (*min..=*max).contains(&entry.ttl_ms.map_or(FOREVER, u64::cast_signed))
             }
-            Self::Expires(test) => match entry.expires_at(test.now_ms).map(u64::cast_signed) {
-                None => test.is_later && !test.needs_deadline,
-                Some(at) => at != test.date_ms && (at > test.date_ms) == test.is_later,
-            },
+            Self::Expires(test) => {
+                match entry.expires_at(unix_ms.unwrap_or(test.now_ms)).map(u64::cast_signed) {
+                    None => test.is_later && !test.needs_deadline,
+                    Some(at) => at != test.date_ms && (at > test.date_ms) == test.is_later,
+                }
+            }
         })
     }
 }
@@ -300,6 +304,14 @@ impl Native {
     #[inline]
     pub(crate) const fn plan(&self) -> Plan {
         match (&self.condition, &self.output) {
+            // Only a read tells what a date is on the partition's clock.
+            _ if matches!(
+                self.change,
+                Change::Put(_, Expiry::At { .. }) | Change::Expire(Expiry::At { .. })
+            ) =>
+            {
+                Plan::Optimistic
+            }
             // A transaction neither tests deadlines nor tells types and dates, and the writes in it have no token yet.
             (Some(When::TtlBetween(..) | When::Expires(_)), _)
             | (_, Output::Type | Output::Token(_) | Output::Ttl { now_ms: Some(_), .. }) => Plan::Optimistic,
@@ -370,10 +382,13 @@ impl Native {
         let mut holds = true;
         let mut applied = Ok(());
         if let Some(condition) = &self.condition {
-            self.for_each_change(|key, _| holds &= condition.holds(buffer.get(key)));
+            self.for_each_change(|key, _| holds &= condition.holds(buffer.get(key), buffer.unix_ms));
         }
         let reply = self.reply(holds, |key, change| {
-            let before = buffer.get(key).cloned();
+            let mut before = buffer.get(key).cloned();
+            if let (Some(entry), Some(unix_ms)) = (&mut before, buffer.unix_ms) {
+                entry.date = entry.expires_at(unix_ms).and_then(Date::new);
+            }
             if holds && applied.is_ok() {
                 applied = change.apply(buffer, key);
             }

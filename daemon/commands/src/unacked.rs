@@ -84,7 +84,7 @@ impl Element {
             Source::List(End::Back) => vec![2],
             Source::SortedSet(score) => [&[3][..], &score.to_be_bytes()].concat(),
         };
-        put_varint(&mut header, self.ttl_ms.unwrap_or(0));
+        put_varint(&mut header, self.ttl_ms.map_or(0, |ms| ms.max(1)));
         [&header[..], &self.value].concat().into()
     }
 

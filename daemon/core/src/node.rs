@@ -889,6 +889,9 @@ impl Node {
             PeerMessage::Audit { group, view, index, digest } => {
                 self.worker.handle_audit(from, group, view, index, digest)
             }
+            PeerMessage::StampAge { group, stamp, age } => {
+                self.worker.handle_stamp_age(now, from, group, stamp, age)
+            }
             PeerMessage::Vacant { group, view } => self.worker.handle_vacant(now, from, group, view),
             PeerMessage::Memory(report) => self.worker.handle_memory_report(from, report),
             PeerMessage::Caches(report) => self.worker.handle_cache_report(from, *report),

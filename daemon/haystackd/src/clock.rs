@@ -22,25 +22,31 @@ pub(crate) fn now() -> Instant {
     Instant::from_nanos(boottime() - origin)
 }
 
-/// [`unix_millis`], and when it was read. A stall between the two would look like a step of the wall clock, and so like an
-/// outage to a new leader.
+/// [`unix_millis`], and when that millisecond began. A stall between the readings of the two clocks would look like a step of
+/// the wall clock, and so like an outage to a new leader.
 pub(crate) fn read_wall_clock() -> (Instant, u64) {
     let mut attempts = 1;
     loop {
         let before = now();
-        let unix_ms = unix_millis();
+        let date = since_1970();
         let after = now();
         if after - before <= READING_TIME_MAX || attempts == READING_ATTEMPTS_MAX {
-            return (after, unix_ms);
+            let began = after.as_nanos().saturating_sub((date.subsec_nanos() % 1_000_000).into());
+            return (Instant::from_nanos(began), date.as_millis() as u64);
         }
         attempts += 1;
     }
 }
 
-/// The wall clock in milliseconds, or 0 if it is set before 1970. It is read through the C library, where tests can shift it.
+/// The wall clock, or 0 if it is set before 1970. It is read through the C library, where tests can shift it.
 #[expect(clippy::disallowed_methods, reason = "the driver reads the clock")]
+fn since_1970() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The wall clock in milliseconds.
 pub(crate) fn unix_millis() -> u64 {
-    let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let time = since_1970();
     time.as_secs() * 1000 + u64::from(time.subsec_millis())
 }
 

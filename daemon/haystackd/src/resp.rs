@@ -426,6 +426,7 @@ impl RedisPort {
         let level = node.level().filter(|level| self.date.is_settled() || !level.is_served());
         if level != self.level {
             self.level = level;
+            self.pool.set_level(level.unwrap_or_default());
             node.set_executor(self.may_execute());
             self.threads.broadcast(&Order::Level(self.level));
         }

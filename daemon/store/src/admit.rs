@@ -5,6 +5,7 @@ mod calls;
 mod draining;
 mod edits;
 mod large;
+mod times;
 mod unacked;
 
 use bytes::Bytes;

@@ -192,7 +192,14 @@ impl Backup {
             None => &mut self.records,
             Some(Table::Deadlines) => &mut self.deadlines,
             Some(Table::Locks) => &mut self.locks,
-            Some(Table::Schedule | Table::FieldSchedule | Table::Rows | Table::Garbage | Table::Parts) => {
+            Some(
+                Table::Schedule
+                | Table::FieldSchedule
+                | Table::Leases
+                | Table::Rows
+                | Table::Garbage
+                | Table::Parts,
+            ) => {
                 return;
             }
             Some(Table::History | Table::LongChanges | Table::Feeds | Table::LongPosts) => return,

@@ -9,8 +9,8 @@
 //!
 //! 1. A leader stamps each call as it appends it. Applying an entry advances the clock to its stamp.
 //! 2. A new leader stamps nothing until it has applied its predecessors' entries. It continues from the last stamp, plus
-//!    the monotonic time since it applied that entry, less 500 ppm for drift. Two stamps therefore never differ by more
-//!    than the real time between them, and no key expires early.
+//!    the least age that the replicas' monotonic clocks give that stamp. Two stamps therefore never differ by more than the
+//!    time between them, and no key expires early.
 //! 3. Only a decided stamp expires a key. A read that finds a key overdue by the leader's time waits for a `Tick` entry,
 //!    so a later leader cannot revive the key.
 //! 4. While a partition has deadlines, locks or watches, its leader appends a `Tick` every 5 s.
@@ -24,7 +24,7 @@
 use haystack_wire::message::data::{Date, Expiry};
 use smallvec::SmallVec;
 
-use crate::layout::date_in;
+use crate::layout::{date_in, remaining_ms};
 use crate::rows::Rows;
 use crate::tables::{Table, leading_number};
 use crate::tree::{Key, Lookup};
@@ -66,8 +66,10 @@ impl Deadlines<'_> {
         self.0.row(Table::Deadlines, key).map(|row| leading_number(row.value))
     }
 
-    pub(super) fn date(self, key: &[u8]) -> Option<Date> {
-        date_in(self.0.row(Table::Deadlines, key)?.value)
+    /// The time to live at `time`, and the date that was given.
+    pub(super) fn remaining(self, key: &[u8], time: u64) -> Option<(u64, Option<Date>)> {
+        let row = self.0.row(Table::Deadlines, key)?;
+        Some((remaining_ms(leading_number(row.value), time), date_in(row.value)))
     }
 
     /// Whether the key has expired or been flushed, although its record is not freed yet. A locked key does not expire.
@@ -84,7 +86,7 @@ impl Deadlines<'_> {
 
     /// The deadline that an expiry sets now, if any.
     pub(super) fn of(self, expiry: Expiry) -> Option<u64> {
-        expiry.new_ttl_ms().map(|ms| self.0.clock + ms * 1000)
+        expiry.deadline(self.0.clock)
     }
 
     /// Prefetches the rows of the schedule that [`set_expiry`] will change for these arguments. They are scattered over a
@@ -134,6 +136,14 @@ fn replace_deadline(rows: &mut Rows, key: &[u8], old: Option<u64>, expiry: Expir
         if let Some(deadline) = deadline {
             rows.set_row(Table::Schedule, &schedule_key(deadline, key), row);
         }
+    }
+}
+
+/// Gives a key a later deadline, without a date. The key may be locked.
+pub(super) fn move_deadline(rows: &mut Rows, key: &[u8], old: u64, new: u64) {
+    rows.set_row(Table::Deadlines, key, Some(&deadline_row(new, None)));
+    if rows.set_row(Table::Schedule, &schedule_key(old, key), None).is_some() {
+        rows.set_row(Table::Schedule, &schedule_key(new, key), Some(&[]));
     }
 }
 

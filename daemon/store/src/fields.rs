@@ -59,9 +59,9 @@ impl Fields<'_> {
         self.hash(key).and_then(|hash| hash.first_deadline).is_some_and(|first| first <= time)
     }
 
-    /// Whether the key has fields, and all are due at `time`.
-    pub fn are_all_due(self, key: &[u8], time: u64) -> bool {
-        self.hash(key).is_some_and(|hash| self.count_due(hash.id, time) >= hash.head.names)
+    /// How many fields are not due at `time`, if the key is a hash with deadlines.
+    pub fn count_live(self, key: &[u8], time: u64) -> Option<u64> {
+        self.hash(key).map(|hash| hash.head.names.saturating_sub(self.count_due(hash.id, time)))
     }
 
     /// The key's hash, if it has deadlines.

@@ -14,7 +14,7 @@
 //! those tables. A partition with parts of large commits or long events uses format 5, which adds three tables in the same way.
 //! A partition with flushed keys uses format 6, which adds its [tombstones](crate::tombstones) before the boundary keys.
 //! From format 3 on, the bit [`HAS_ORIGIN`] in the format byte says that the clock's origin and outages follow the clock.
-//! From format 5 on, the bit [`HAS_FIELD_SCHEDULE`] adds one more table.
+//! From format 5 on, the bit [`HAS_FIELD_SCHEDULE`] adds one more table, and with it the bit [`HAS_LEASES`] another.
 //!
 //! Sessions in ID order: group, index, `ack_below`, number of replies, any [owner](HAS_OWNER), then the replies in `seq`
 //! order. A reply is
@@ -60,6 +60,8 @@ pub(super) const FORMAT_FLUSHES: u8 = 6;
 pub(super) const HAS_ORIGIN: u8 = 0x80;
 /// Added to the format byte of a state with a schedule of hash fields, which needs feature level 9.
 pub(super) const HAS_FIELD_SCHEDULE: u8 = 0x40;
+/// Added to the format byte of a state with leases, which need feature level 10.
+pub(super) const HAS_LEASES: u8 = 0x20;
 /// Added to the number of a session's replies if its owner follows, which needs feature level 9.
 pub(super) const HAS_OWNER: u64 = 0x80;
 /// Marks the length of a value that the digest covers by its blocks. Such a value needs feature level 6.

@@ -25,6 +25,7 @@ use crate::collections::{Collections, Editor};
 use crate::deadlines::{Deadlines, set_expiry, set_scheduled};
 use crate::large::LargeCommits;
 use crate::layout::LockRow;
+use crate::leases::Leases;
 use crate::locks::{Locker, Locks};
 use crate::rows::Rows;
 use crate::tables::Table;
@@ -72,6 +73,10 @@ impl Keyspace {
         Deadlines(&self.rows)
     }
 
+    pub(super) const fn leases(&self) -> Leases<'_> {
+        Leases(&self.rows)
+    }
+
     pub(super) const fn collections(&self) -> Collections<'_> {
         Collections(&self.rows)
     }
@@ -85,13 +90,14 @@ impl Keyspace {
         self.editor.next_number != 0
     }
 
-    /// The memory of the expiry schedules, locks, watches, long posts, the parts of large commits, and the slots of displaced
+    /// The memory of the expiry schedules, leases, locks, watches, long posts, the parts of large commits, and the slots of displaced
     /// collections.
     pub fn table_bytes(&self) -> u64 {
         if self.rows.clock == 0 {
             return 0;
         }
         self.rows.memory_of_tables([Table::Schedule, Table::FieldSchedule, Table::Locks, Table::History])
+            + self.rows.memory_of_tables([Table::Leases])
             + self.rows.memory_of_tables(Table::LEVEL_5)
             + self.rows.table(Table::Rows).tree.displaced_bytes()
             + self.locker.reserved()

@@ -26,6 +26,7 @@ use crate::digest::Digest;
 use crate::fields::Fields;
 use crate::keyspace::Keyspace;
 use crate::large::LargeCommits;
+use crate::leases::Leases;
 use crate::limits::Limits;
 use crate::locks::Locks;
 use crate::overlays::Overlays;
@@ -97,6 +98,11 @@ impl Store {
     /// Reads collections.
     pub const fn collections(&self) -> Collections<'_> {
         self.keys.collections()
+    }
+
+    /// The leases of locks and registrations.
+    pub const fn leases(&self) -> Leases<'_> {
+        self.keys.leases()
     }
 
     /// Reads the deadlines of hash fields.

@@ -5,6 +5,7 @@ use std::collections::{HashMap, VecDeque};
 
 use haystack_wire::ids::{SessionId, Slot};
 use haystack_wire::key_filter::KeyFilter;
+use haystack_wire::level::Level;
 use haystack_wire::queue::Queue as _;
 
 use crate::sessions::{BySession, PositionHasher};
@@ -43,6 +44,10 @@ pub struct Pending {
     pub posts: u64,
     /// The rows that the pending entries may change.
     pub rows: u64,
+    /// The cluster's feature level, as far as the leader knows.
+    pub level: Level,
+    /// The partition's clock when the leader began to serve.
+    pub term_start: u64,
     /// The queues on which the pending entries may store unacknowledged deliveries. It is outdated while `rows` is 0.
     pub(super) unacked_queues: KeyFilter,
     /// The pending entries' admissions, in log order.

@@ -119,6 +119,10 @@ impl Pins {
         Some((item, collection, PinnedRows::new(rows, item.version, pins)))
     }
 
+    pub(super) fn has(&self, key: &Bytes, index: LogIndex) -> bool {
+        self.places.contains_key(&(index, key.clone()))
+    }
+
     /// Notes a read of a pin, and returns whether it exists.
     pub(super) fn renew(&mut self, key: &Bytes, index: LogIndex) -> bool {
         let pin = self.places.get(&(index, key.clone())).and_then(|place| self.all.get_mut(place));

@@ -19,7 +19,7 @@ use thiserror::Error;
 use crate::digest::{BlockSum, Digest, KeyHash};
 use crate::frozen::{
     FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, FrozenId, HAS_FIELD_SCHEDULE,
-    HAS_ORIGIN, HAS_OWNER, range,
+    HAS_LEASES, HAS_ORIGIN, HAS_OWNER, range,
 };
 use crate::layout::Collection;
 use crate::limits::Limits;
@@ -204,10 +204,12 @@ impl Restore {
         let format = reader.u8("format")?;
         let has_origin = format & HAS_ORIGIN != 0;
         let has_field_schedule = format & HAS_FIELD_SCHEDULE != 0;
-        let format = format & !(HAS_ORIGIN | HAS_FIELD_SCHEDULE);
+        let has_leases = format & HAS_LEASES != 0;
+        let format = format & !(HAS_ORIGIN | HAS_FIELD_SCHEDULE | HAS_LEASES);
         if !(FORMAT..=FORMAT_FLUSHES).contains(&format)
             || has_origin && format < FORMAT_TABLES
             || has_field_schedule && format < FORMAT_LARGE
+            || has_leases && !has_field_schedule
         {
             return Err(RestoreError::Malformed("unknown format"));
         }
@@ -242,7 +244,7 @@ impl Restore {
         if format >= FORMAT_COLLECTIONS {
             self.store.keys.editor.next_number = reader.varint("collections")?;
             let tables = Table::LEVEL_4.len() + if format >= FORMAT_LARGE { Table::LEVEL_5.len() } else { 0 };
-            for _ in 0..tables + usize::from(has_field_schedule) {
+            for _ in 0..tables + usize::from(has_field_schedule) + usize::from(has_leases) {
                 self.loaders.push(Loader::new(group, reader.varint("rows")?));
             }
             let has_rows =

@@ -51,11 +51,13 @@ pub(super) enum Table {
     LongPosts,
     /// The set of (earliest deadline of a field, key), for the hashes with such deadlines.
     FieldSchedule,
+    /// The [leases](crate::leases), each by its key and by its end.
+    Leases,
 }
 
 impl Table {
     /// All tables, in the order in which snapshots number them.
-    pub(super) const ALL: [Self; 12] = [
+    pub(super) const ALL: [Self; 13] = [
         Self::Deadlines,
         Self::Schedule,
         Self::Locks,
@@ -68,6 +70,7 @@ impl Table {
         Self::LongChanges,
         Self::LongPosts,
         Self::FieldSchedule,
+        Self::Leases,
     ];
     /// The tables of feature level 3.
     pub(super) const TIMED: [Self; 4] = [Self::Deadlines, Self::Schedule, Self::Locks, Self::History];
@@ -76,7 +79,7 @@ impl Table {
     /// The tables of feature level 5.
     pub(super) const LEVEL_5: [Self; 3] = [Self::Parts, Self::LongChanges, Self::LongPosts];
     /// The tables that have a tree of their own. The other two have the keys of the user's records, and share their tree.
-    pub(super) const SEPARATE: [Self; 10] = [
+    pub(super) const SEPARATE: [Self; 11] = [
         Self::Schedule,
         Self::Locks,
         Self::History,
@@ -87,6 +90,7 @@ impl Table {
         Self::LongChanges,
         Self::LongPosts,
         Self::FieldSchedule,
+        Self::Leases,
     ];
     /// The tables that hold collections.
     pub(super) const COLLECTIONS: [Self; 3] = [Self::Heads, Self::Rows, Self::Garbage];
@@ -94,7 +98,7 @@ impl Table {
     pub(super) const fn slot_rule(self) -> SlotRule {
         match self {
             Self::Deadlines | Self::Locks | Self::Heads => SlotRule::UserKeyAt(0),
-            Self::Schedule | Self::FieldSchedule => SlotRule::UserKeyAt(8),
+            Self::Schedule | Self::FieldSchedule | Self::Leases => SlotRule::UserKeyAt(8),
             Self::Feeds | Self::LongPosts => SlotRule::UserKeyAt(9),
             Self::History | Self::LongChanges => SlotRule::UserKeyAt(10),
             Self::Rows | Self::Garbage => SlotRule::Leading,

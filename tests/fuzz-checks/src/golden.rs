@@ -113,7 +113,10 @@ fn golden_state_directory_of_level_5_opens_with_groups_long_values_and_dates() {
         let tag = if image.view.group.0 == 1 { "{b}" } else { "{a}" };
         let key = |name| format!("{tag}{name}").into_bytes();
         assert!(store.keys().get(&key("long")).unwrap().value == "0123456789".repeat(110_000));
-        assert_eq!(store.keys().date(&key("dated")).map(u64::from), Some(4_102_444_800_123));
+        assert_eq!(
+            store.keys().remaining(&key("dated"), 0).and_then(|(_, date)| date).map(u64::from),
+            Some(4_102_444_800_123)
+        );
         let jobs = key("jobs");
         let rows =
             [Index::Order, Index::Names].map(|index| store.collections().rows_of(&jobs, index).count());

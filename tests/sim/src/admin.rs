@@ -157,6 +157,15 @@ impl Administrator {
         self.configure(now, Change::User { name: new.user.name.clone(), expected: None, new: Some(new) });
     }
 
+    /// Asks to split a partition, unless a scripted request is pending.
+    pub(crate) fn split(&mut self, now: Instant, group: GroupId) {
+        if self.scripted.is_none() {
+            let order = AdminRequest::Order { order: Order::Split { group }, dry: false };
+            let request = Request::admin(AdminTarget::Any, order);
+            self.scripted = self.core.submit(now, request, now + Duration::from_secs(1)).ok();
+        }
+    }
+
     fn configure(&mut self, now: Instant, change: Change) {
         if self.scripted.is_none() {
             let request = Request::admin(AdminTarget::Any, change);

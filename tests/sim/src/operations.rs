@@ -6,7 +6,7 @@
 //! not model the slices of a large commit. It requires the commit's outcome from the entry that unlocks each key.
 //!
 //! No seed loses a majority for good, because forced recovery voids these guarantees. The checks of expiry and named locks
-//! allow for a drift beyond 500 ppm and for jumps of a daemon's monotonic clock, which the design does not tolerate.
+//! allow for the drift and the jumps that are injected into a daemon's monotonic clock.
 
 pub(crate) mod appends;
 pub(crate) mod backups;
@@ -22,14 +22,17 @@ pub(crate) mod mirrors;
 mod mixed;
 mod overflow;
 mod reference;
+pub(crate) mod registrations;
 #[cfg(test)]
 mod tests;
 mod user;
 pub(crate) mod watches;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
+use haystack_wire::level::Feature;
 
 use crate::check::Check;
 use crate::check::excuses::Excuses;
@@ -41,8 +44,6 @@ use crate::scenario::{MICROS, SECONDS, Scenario};
 use calls::{Call, Outcome};
 pub(crate) use user::User;
 
-/// The clock drift that the store is designed to tolerate, in parts per million.
-const TOLERATED_DRIFT: u64 = 500;
 /// For how long a daemon continues a peer's wall clock on its own monotonic clock.
 const READING_AGE_MAX: u64 = 5 * SECONDS;
 
@@ -55,6 +56,10 @@ pub(crate) struct Observed {
     pub(crate) watches: Vec<watches::Watch>,
     mirrors: Vec<Mirror>,
     tenures: Vec<locks::Tenure>,
+    /// Whether locks have leases, so that their keys may be deleted.
+    pub(crate) has_leases: bool,
+    /// The times in which a living service was found unregistered.
+    absences: Vec<Range<u64>>,
     /// The keys of the expiry workload, in the order of their creation.
     expiring: Vec<Bytes>,
     /// The number of attempted appends, across all lists.
@@ -71,9 +76,7 @@ impl Observed {
     pub(crate) fn check(&self, scenario: &Scenario, references: &ReferenceLogs, excuses: &Excuses) -> Check {
         let Some(mix) = scenario.operations else { return Ok(()) };
         let of = |workload| self.calls.iter().filter(|call| call.workload == workload).collect::<Vec<_>>();
-        let drift = u64::from(scenario.drift).saturating_sub(TOLERATED_DRIFT);
-        let memory = if scenario.wall_clocks.is_some() { READING_AGE_MAX } else { 0 };
-        let clocks = Clocks { drift, jumps: self.jumps.clone(), memory };
+        let clocks = self.clocks(scenario);
         counters::check(&of(Workload::Counters))?;
         bank::check(&of(Workload::Bank))?;
         backups::check(&self.backups, &references.commits)?;
@@ -83,6 +86,10 @@ impl Observed {
         expiry::check_lateness(&of(Workload::Expiry), excuses)?;
         listings::check(&of(Workload::Listings), &self.listings)?;
         locks::check(&self.tenures, &clocks)?;
+        if scenario.starts_with(Feature::Leases) {
+            locks::check_order(&self.tenures, excuses)?;
+        }
+        registrations::check(&self.absences, excuses)?;
         // Directed schedules set their own rules, and check their own evictions.
         if !scenario.features.is_empty() {
             overflow::check(&references.evictions, &scenario.caches)?;
@@ -90,6 +97,11 @@ impl Observed {
         watches::check(&self.watches, references, false)?;
         crate::check::mirrors::check(&self.mirrors, references, excuses)?;
         if mix.has_reference { reference::check_once(&self.calls, references) } else { Ok(()) }
+    }
+
+    pub(crate) fn clocks(&self, scenario: &Scenario) -> Clocks {
+        let memory = if scenario.wall_clocks.is_some() { READING_AGE_MAX } else { 0 };
+        Clocks { drift: scenario.drift.into(), jumps: self.jumps.clone(), memory }
     }
 
     pub(crate) const fn is_used(&self) -> bool {
@@ -115,10 +127,10 @@ impl Observed {
     }
 }
 
-/// The injected clock drift and jumps that exceed what the design tolerates.
+/// The injected drift and jumps of the monotonic clocks.
 #[derive(Debug, Default)]
-struct Clocks {
-    /// Parts per million beyond the tolerated drift.
+pub(crate) struct Clocks {
+    /// Parts per million.
     drift: u64,
     jumps: Vec<(u64, u64)>,
     /// For how long a fault of a monotonic clock affects later keys.
@@ -126,6 +138,10 @@ struct Clocks {
 }
 
 impl Clocks {
+    pub(crate) const fn are_exact(&self) -> bool {
+        self.drift == 0 && self.jumps.is_empty()
+    }
+
     /// How far clock faults may put a partition's clock ahead of true time between `from` and `to`.
     fn excess(&self, from: u64, to: u64) -> u64 {
         let from = from.saturating_sub(self.memory);
@@ -134,7 +150,7 @@ impl Clocks {
     }
 
     /// The most that a partition's clock may advance between `from` and `to`. Timestamps are whole microseconds.
-    fn may_count(&self, from: u64, to: u64) -> u64 {
+    pub(crate) fn may_count(&self, from: u64, to: u64) -> u64 {
         to.saturating_sub(from) + self.excess(from, to) + MICROS
     }
 }
@@ -150,7 +166,14 @@ pub(crate) fn spawn_workloads(user: &mut User, mix: Mix, host: usize, is_first: 
             Workload::Counters => user.spawn(false, counters::work),
             Workload::Bank => user.spawn(false, bank::work),
             Workload::Appends => user.spawn(false, appends::work),
-            Workload::Locks => user.spawn(false, locks::work),
+            Workload::Locks => {
+                user.spawn(false, locks::work);
+                user.spawn(false, move |io| registrations::serve(io, host));
+                if is_first {
+                    user.spawn(false, locks::delete);
+                    user.spawn(false, move |io| registrations::start_again(io, host));
+                }
+            }
             Workload::Backups => user.spawn(false, backups::work),
             Workload::Large => user.spawn(false, large::work),
             Workload::Mixed => user.spawn(false, mixed::work),

@@ -16,6 +16,7 @@
 pub(crate) mod bootstrap;
 mod deadlines;
 pub(crate) mod distant_backup;
+pub(crate) mod handovers;
 mod leases;
 mod membership;
 pub(crate) mod outages;

@@ -21,6 +21,7 @@ mod caches;
 mod call;
 mod changes;
 pub(crate) mod connection;
+mod deadlines;
 mod dependencies;
 mod driver;
 pub(crate) mod events;

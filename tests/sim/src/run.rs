@@ -139,7 +139,8 @@ fn run_once(seed: u64, options: &Options) -> Report {
             sim.world.record.redis.borrow().check()?;
             let Record { redis, references, excuses, .. } = &sim.world.record;
             redis.borrow().check_mirrors(references, excuses)?;
-            redis.borrow().check_fields(excuses)?;
+            let clocks = sim.world.record.observed.borrow().clocks(&sim.world.scenario);
+            redis.borrow().check_expiry(&sim.world.scenario, &clocks, excuses)?;
         }
         course?;
         check_history(&sim.world, &mut searches)?;

@@ -133,6 +133,8 @@ impl World {
         let keys = (0..scenario.load.keys).map(|n| format!("k{n}")).collect();
         let mut record = Record { keys, ..Record::default() };
         record.excuses.drift = scenario.drift;
+        record.excuses.handover_loss = scenario.handover_loss();
+        record.observed.borrow_mut().has_leases = scenario.starts_with(haystack_wire::level::Feature::Leases);
         record.journal.is_waived = !scenario.previous_release.is_empty();
         let mut net = Network::new(seed, scenario.network.healthy());
         net.connect(hosts.len(), |_, _| true);

@@ -6,6 +6,7 @@ mod initial_watch;
 mod list;
 mod lock;
 mod lookahead;
+mod register;
 mod shared;
 mod task;
 mod thread;
@@ -39,6 +40,8 @@ pub use error::ClientError;
 pub use initial_watch::{InitialWatch, Update};
 pub use list::{Entry, List, ListOptions};
 pub use lock::{LockGuard, LockOptions};
+#[doc(hidden)]
+pub use register::Registered;
 pub use txn::{Condition, Op, OpResult, Record, Resolution, Ttl, Txn, TxnOutcome};
 pub use watch::{Event, EventKind, Watch, WatchOptions};
 

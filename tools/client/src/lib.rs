@@ -99,6 +99,8 @@ mod send_errors;
 pub use blocking::{CasOutcome, Connection, Deleted, Page, Resolved, StaleRead};
 #[doc(hidden)]
 pub use event_loop::keys::KeySource;
+#[doc(hidden)]
+pub use handle::Registered;
 pub use handle::{
     BlockingClient, BlockingInitialWatch, BlockingList, BlockingLockGuard, BlockingWatch, Client,
     ClientError, Condition, Entry, Event, EventKind, InitialWatch, Invalid, InvalidToken, List, ListOptions,

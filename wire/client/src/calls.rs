@@ -111,7 +111,9 @@ pub(super) fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
         Query::Read { keys } | Query::Observe { keys } => (keys, &[], [None; 2]),
         Query::Wait { keys, .. } => (&[], keys, [None; 2]),
         Query::Count { .. } | Query::Census { .. } | Query::Owner(_) => (&[], &[], [None; 2]),
-        Query::AwaitRelease { key, .. } | Query::IdleTime(key) => (&[], &[], [Some(key), None]),
+        Query::AwaitRelease { key, .. } | Query::AwaitTurn { key, .. } | Query::IdleTime(key) => {
+            (&[], &[], [Some(key), None])
+        }
         Query::List { prefix, after, .. }
         | Query::ListTyped { prefix, after, .. }
         | Query::ListFlushable { prefix, after, .. } => (&[], &[], [Some(prefix), after.as_ref()]),

@@ -16,6 +16,7 @@ pub mod cursor;
 mod form;
 mod lease;
 mod lister;
+mod registration;
 mod request;
 mod tail;
 mod task;
@@ -28,6 +29,8 @@ pub use form::Form;
 pub(crate) use form::{copied, decode_decision};
 pub use lease::{LEASE_TTL_MIN, Lease, LeaseState};
 pub use lister::Lister;
+#[doc(hidden)]
+pub use registration::{Registration, Standing};
 pub use request::{Absences, Commit, Invalid, LargeCommit, Request, check};
 pub(crate) use request::{EXECUTE_OVERHEAD, check_items, check_key};
 #[doc(hidden)]

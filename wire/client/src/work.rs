@@ -86,9 +86,9 @@ impl Work {
             Self::Request(Request::Write(write)) => of_key(write.key()),
             Self::Request(Request::Get { key, .. }) | Self::Forward(Forward { key, .. }) => of_key(key),
             Self::Request(Request::Add(write)) => of_key(&write.key),
-            Self::Request(Request::Query(Query::AwaitRelease { key, .. } | Query::IdleTime(key))) => {
-                of_key(key)
-            }
+            Self::Request(Request::Query(
+                Query::AwaitRelease { key, .. } | Query::AwaitTurn { key, .. } | Query::IdleTime(key),
+            )) => of_key(key),
             Self::Request(Request::Flush(flush)) => Some(single(flush.slot)),
             Self::Request(Request::Resolve(ticket, _)) | Self::Fence(ticket, _) => of_key(&ticket.key),
             Self::Request(Request::Query(Query::Census { slot })) => Some(single(*slot)),
@@ -158,6 +158,7 @@ impl Work {
                 query,
                 Query::Watch { .. }
                     | Query::AwaitRelease { .. }
+                    | Query::AwaitTurn { .. }
                     | Query::IdleTime(_)
                     | Query::WatchWhole { .. }
                     | Query::ChangesTyped { .. }

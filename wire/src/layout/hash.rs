@@ -5,8 +5,8 @@
 //! next ordinal.
 //!
 //! A field that expires also has a row with the same subkey in [`Index::Deadlines`](crate::message::rows::Index::Deadlines).
-//! Its value is an encoded [`Expiry`]. In an edit, the time to live counts from the entry that applies it. In a read, it is
-//! the time that remains, and at least 1 ms.
+//! Its value is an encoded [`Expiry`]. In an edit, it means the same as for a key. In a read, it has the time that remains,
+//! and at least 1 ms.
 
 use bytes::Bytes;
 

@@ -4,8 +4,8 @@
 //! with tags that no [`Command`](super::client::Command) has.
 //!
 //! A call needs the right to write. It also needs the right to read if it is a `Recover`, or has a `Get`, an `Inspect` or a
-//! key with `needs_value`. Only leaders make the calls `Subscribe`, `Tick`, `SetOrigin`, `EndSession`, `TrimHistory`,
-//! `Evict` and `ExpireFields`.
+//! key with `needs_value`. Only leaders make the calls `Subscribe`, `Tick`, `SetOrigin`, `Resume`, `EndSession`,
+//! `TrimHistory`, `Evict` and `ExpireFields`.
 //!
 //! A leader appends every call behind the byte 6 and a varint with the time in microseconds. While the partition has
 //! deadlines, it stamps `Write::Delete` and `Write::Cas` in the same way. The declarations of the layouts are in
@@ -29,7 +29,7 @@ use super::rows::{Excerpt, Type};
 use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
 use crate::slot::slot_of;
 
-pub use super::expiry::{Date, DueFields, EXPIRED_FIELDS_MAX, Expiry, TTL_MAX_MS};
+pub use super::expiry::{Date, DueFields, EXPIRED_FIELDS_MAX, Expiry, Moment, TTL_MAX_MS};
 pub use super::limits::TRANSACTION_BYTES_MAX;
 pub use codec::{Kind, stamp, unstamp};
 pub use transaction::{
@@ -350,6 +350,14 @@ pub enum Call {
     /// Removes expired fields from those of these hashes that are not locked. A hash that loses a field gets a new version.
     /// Only leaders propose it, and only for hashes with deadlines, which need feature level 9.
     ExpireFields(Vec<DueFields>),
+    /// Like [`Self::SetOrigin`], as a leader's first time stamp. It also gives the holders of [leases](Test::Lease) the time to
+    /// renew them. Only leaders propose it, and only if there are leases, which need feature level 10.
+    Resume {
+        /// See [`Self::SetOrigin`].
+        origin: u64,
+        /// See [`Self::SetOrigin`].
+        outage: u64,
+    },
 }
 
 /// A read-only request. It requires the read right, but no session.
@@ -468,6 +476,15 @@ pub enum Query {
         key: Bytes,
         /// How long the leader may hold the request.
         wait_ms: u32,
+    },
+    /// Like [`Self::AwaitRelease`], but the client keeps its place from one request to the next. Earlier releases refuse it.
+    AwaitTurn {
+        /// The lock's key.
+        key: Bytes,
+        /// How long the leader may hold the request. With 0, the client leaves the queue.
+        wait_ms: u32,
+        /// The client's place. `None` asks for one, and is answered at once by [`Response::Queued`].
+        place: Option<u64>,
     },
     /// Asks for how long a key has been unused, which does not count as a use. The answer is an estimate, so the leader does
     /// not confirm that it leads. Answered by [`Response::IdleTime`]. It needs feature level 9.
@@ -642,4 +659,17 @@ pub enum Response {
     Ended,
     /// The owner of a transaction's ID.
     Owner(TransactionId, Ownership),
+    /// Like [`Self::Fetched`], for a read with [`Selector::Moment`](super::fetch::Selector::Moment).
+    Timed {
+        /// The time from which all times to live are measured.
+        moment: Moment,
+        /// See [`Self::Fetched`].
+        at: LogIndex,
+        /// See [`Self::Fetched`].
+        keys: Vec<Observed>,
+        /// See [`Self::Fetched`].
+        excerpts: Vec<Excerpt>,
+    },
+    /// A place in the queue for a lock. Lower places come first, and later leaders honor them too.
+    Queued(u64),
 }

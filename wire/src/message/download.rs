@@ -153,7 +153,10 @@ impl Outcome {
             Self::Response(response)
                 if matches!(
                     **response,
-                    Response::Items { .. } | Response::Observed { .. } | Response::Fetched { .. }
+                    Response::Items { .. }
+                        | Response::Observed { .. }
+                        | Response::Fetched { .. }
+                        | Response::Timed { .. }
                 ) =>
             {
                 Response::TooLarge.into()
@@ -193,7 +196,7 @@ fn visit_response(response: &mut Response, visit: &mut impl FnMut(&mut Bytes, us
                 }
             }
         }
-        Response::Observed { keys, .. } | Response::Fetched { keys, .. } => {
+        Response::Observed { keys, .. } | Response::Fetched { keys, .. } | Response::Timed { keys, .. } => {
             for key in keys {
                 if let Observed::Present(item) = key {
                     string(&mut item.value);
@@ -202,7 +205,7 @@ fn visit_response(response: &mut Response, visit: &mut impl FnMut(&mut Bytes, us
         }
         _ => {}
     }
-    let Response::Fetched { excerpts, .. } = response else { return };
+    let (Response::Fetched { excerpts, .. } | Response::Timed { excerpts, .. }) = response else { return };
     for found in excerpts.iter_mut().flat_map(|excerpt| &mut excerpt.found) {
         match found {
             Found::Row(state) => state.value.iter_mut().for_each(|value| visit(value, ROW_BYTES_MAX)),

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::format::{Amount, Blob, Checked, Fixed, Format, Many, record, tagged};
+use super::format::{Amount, Blob, Checked, Counter, Fixed, Format, Many, Maybe, record, tagged};
 use super::limits::KEY_LIMIT;
 use crate::codec::{DecodeError, Reader};
 
@@ -32,6 +32,30 @@ pub enum Expiry {
         /// The replicas only store this, so that readers get it back exactly.
         date: Date,
     },
+    /// Like [`Self::After`], but the time to live counts from an earlier [`Moment`], so the wait for the log does not prolong
+    /// the key. It needs feature level 10.
+    Since {
+        /// The start of the time to live, in microseconds on the clock of the key's partition.
+        time: u64,
+        /// The time to live, which may be 0.
+        ttl_ms: u64,
+        /// See [`Self::At`].
+        date: Option<Date>,
+    },
+}
+
+/// The most microseconds by which the start of a time to live may follow its entry's time stamp. A transaction's instant lies at
+/// the end of a millisecond, and may come from another leader's wall clock.
+const START_AHEAD_MAX: u64 = 1_000_000;
+
+/// The time from which a read has measured its times to live. A leader chooses the start of the current millisecond, so a
+/// deadline that is read and written again stays exactly as it was.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Moment {
+    /// Microseconds on the partition's clock.
+    pub time: u64,
+    /// The date at that time, if the leader knows it.
+    pub date: Option<Date>,
 }
 
 impl Expiry {
@@ -51,7 +75,23 @@ impl Expiry {
 
     /// The date that this sets, if any.
     pub const fn date(self) -> Option<Date> {
-        if let Self::At { date, .. } = self { Some(date) } else { None }
+        match self {
+            Self::At { date, .. } => Some(date),
+            Self::Since { date, .. } => date,
+            Self::Keep | Self::Never | Self::After(_) => None,
+        }
+    }
+
+    /// The start of the time to live, unless that is the entry that applies the expiry.
+    pub const fn start(self) -> Option<u64> {
+        if let Self::Since { time, .. } = self { Some(time) } else { None }
+    }
+
+    /// The deadline that an entry with the time stamp `clock` sets, in microseconds on the partition's clock. A key always
+    /// outlives the entry that writes it.
+    pub fn deadline(self, clock: u64) -> Option<u64> {
+        let start = self.start().map_or(clock, |time| time.min(clock + START_AHEAD_MAX));
+        self.new_ttl_ms().map(|ms| (start + ms * 1000).max(clock + 1))
     }
 
     /// The key's new time to live, given its previous one, `before`.
@@ -59,7 +99,7 @@ impl Expiry {
         match self {
             Self::Keep => before,
             Self::Never => None,
-            Self::After(ms) | Self::At { ttl_ms: ms, .. } => Some(ms),
+            Self::After(ms) | Self::At { ttl_ms: ms, .. } | Self::Since { ttl_ms: ms, .. } => Some(ms),
         }
     }
 
@@ -97,7 +137,14 @@ impl Format<Date> for Fixed {
     }
 }
 
-tagged!(Expiry { 1 => Keep, 2 => Never, 3 => After(ms: ttl()), 4 => At { ttl_ms: ttl(), date: Fixed } });
+tagged!(Expiry {
+    1 => Keep,
+    2 => Never,
+    3 => After(ms: ttl()),
+    4 => At { ttl_ms: ttl(), date: Fixed },
+    5 => Since { time: Counter, ttl_ms: Checked(Amount, |ms: &u64| *ms <= TTL_MAX_MS), date: Maybe(Fixed) },
+});
+record!(Moment { time: Counter, date: Maybe(Fixed) });
 record!(DueFields {
     key: Blob(KEY_LIMIT),
     named: Many::of(EXPIRED_FIELDS_MAX, 1, Blob(KEY_LIMIT)),

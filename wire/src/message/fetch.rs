@@ -85,14 +85,22 @@ pub enum Selector {
     Look,
     /// As the last selector, the [dates](super::data::Item::date) of all keys.
     Dates,
+    /// Like [`Self::Dates`], and asks for a [`Response::Timed`](super::data::Response::Timed). It needs feature level 10.
+    Moment,
+    /// The read continues one that found the hash at this time, so fields that are due only later need not be removed for it.
+    /// It needs feature level 10.
+    DueAt(u32, u64),
 }
 
 impl Selector {
     /// The position of the key, unless the selector applies to all.
     pub const fn key(&self) -> Option<u32> {
         match self {
-            Self::Rows(Selection { key, .. }) | Self::Parts(key) | Self::Pin(key, _) => Some(*key),
-            Self::Look | Self::Dates => None,
+            Self::Rows(Selection { key, .. })
+            | Self::Parts(key)
+            | Self::Pin(key, _)
+            | Self::DueAt(key, _) => Some(*key),
+            Self::Look | Self::Dates | Self::Moment => None,
         }
     }
 
@@ -101,7 +109,11 @@ impl Selector {
     #[inline]
     pub fn at(&self, position: u32) -> Self {
         let mut moved = self.clone();
-        if let Self::Rows(Selection { key, .. }) | Self::Parts(key) | Self::Pin(key, _) = &mut moved {
+        if let Self::Rows(Selection { key, .. })
+        | Self::Parts(key)
+        | Self::Pin(key, _)
+        | Self::DueAt(key, _) = &mut moved
+        {
             *key = position;
         }
         moved

@@ -247,6 +247,9 @@ pub enum Select {
     Dates,
     /// All rows of a hash, without the values of its fields. Yields [`Found::Fields`]. This needs feature level 9.
     Fields,
+    /// No rows. It encodes [`Selector::Moment`](super::fetch::Selector::Moment) and
+    /// [`Selector::DueAt`](super::fetch::Selector::DueAt).
+    Time(Option<u64>),
 }
 
 /// A [`Select`] for one of the keys of a read. It is ignored unless that key holds a collection.
@@ -365,6 +368,7 @@ tagged!(Select {
     5 => Search { from: Plain, skip: Amount, value: SEARCHED },
     6 => Dates,
     7 => Fields,
+    8 => Time(time: Maybe(Amount)),
 });
 
 tagged!(Found {

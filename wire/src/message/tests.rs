@@ -217,7 +217,7 @@ fn decoders_survive_bit_flips_and_truncation_of_golden_messages() {
 
 #[test]
 fn unknown_message_tags_are_rejected() {
-    for tag in [0, 49, 64, 255] {
+    for tag in [0, 50, 64, 255] {
         let bytes = Bytes::from(vec![tag; 64]);
         assert_eq!(read::<PeerMessage>(&bytes), Err(DecodeError::Invalid("PeerMessage")));
         assert_eq!(read::<ClientMessage>(&bytes), Err(DecodeError::Invalid("ClientMessage")));

@@ -242,6 +242,14 @@ impl Collection<'_> {
         }
     }
 
+    /// Interrupts the command unless a subkey's rank among the stored rows is known.
+    pub(crate) fn require_rank(&mut self, index: Index, subkey: &Bytes) -> Result<(), Reply> {
+        if self.draft().is_some_and(|draft| draft.stored.index(index).rank(subkey).is_none()) {
+            return Err(self.interrupt([(Select::Rank { index, subkey: subkey.clone() }, 0)]));
+        }
+        Ok(())
+    }
+
     /// The rows with these ranks, in ascending order. Ranks beyond the last row are ignored.
     pub(crate) fn range(&mut self, index: Index, ranks: Range<u64>) -> Result<Vec<Row>, Reply> {
         self.read(index, ranks, 0)

@@ -93,7 +93,12 @@ impl Draft {
             Select::Search { from, skip, value } => parts(from, skip, 1)
                 .map(|(skip, _)| Select::Search { from, skip, value: value.clone() })
                 .collect(),
-            Select::Row { .. } | Select::Rank { .. } | Select::Preview | Select::Dates | Select::Fields => {
+            Select::Row { .. }
+            | Select::Rank { .. }
+            | Select::Preview
+            | Select::Dates
+            | Select::Time(_)
+            | Select::Fields => {
                 vec![select]
             }
         }

@@ -35,6 +35,7 @@ impl WriteBuffer {
     }
 
     /// What a read of a written key would have found after the buffer's commit, given what it has found before.
+    /// The times to live must be measured from the same instant as the buffer's.
     pub fn lay_over(
         &self,
         key: &Bytes,
@@ -43,7 +44,7 @@ impl WriteBuffer {
     ) -> Option<(Entry, Option<Stored>)> {
         let cell = self.cells.get(key)?;
         let mut entry = cell.entry.clone()?;
-        // The buffer's own time to live is as old as its read.
+        // A native client may have changed the deadline alone, which keeps the version.
         if let Some(old) = old.filter(|_| !cell.has_new_deadline) {
             entry.ttl_ms = old.ttl_ms;
             entry.date = old.date;

@@ -6,8 +6,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_wire::layout::hash::{deadline_value, expiry_of};
 use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::Scored;
+use haystack_wire::message::data::Expiry;
 use haystack_wire::message::rows::{Base, Edit, End, Excerpt, Found, Index, Row, RowState, Select, Type};
 use serde::{Deserialize, Serialize};
 
@@ -173,7 +175,7 @@ impl Stored {
                 Some(Select::Range { index, from: End::Front, skip: start, count: end - start })
             }
             Select::Fields => self.fields.is_none().then_some(Select::Fields),
-            Select::Preview | Select::Search { .. } | Select::Dates => None,
+            Select::Preview | Select::Search { .. } | Select::Dates | Select::Time(_) => None,
         }
     }
 
@@ -213,6 +215,19 @@ impl Stored {
         self.read_bytes += bytes;
         // No replica can list the fields of the changed version yet, so commands must read whole rows.
         self.fields = Some(Arc::default());
+    }
+
+    /// Whether the collection is a hash with fields that expire.
+    pub fn has_deadlines(&self) -> bool {
+        self.kind == Type::Hash && self.index(Index::Deadlines).len > 0
+    }
+
+    /// Replaces each known expiry of a hash's fields.
+    pub fn map_expiries(&mut self, map: impl Fn(Expiry) -> Expiry) {
+        let StoredIndex { rows, values, .. } = &mut self.indexes[Index::Deadlines.position()];
+        for value in rows.iter_mut().map(|(_, row)| &mut row.value).chain(values.values_mut().flatten()) {
+            *value = deadline_value(map(expiry_of(Some(value)))).unwrap_or_default();
+        }
     }
 
     /// The element of a list that has `skip` others between itself and an end, if it was read.

@@ -8,7 +8,7 @@ use haystack_wire::layout::names;
 use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::{Index, Row, Select, Type};
 
-use super::{arguments, cursor, ranks};
+use super::{arguments, cursor};
 use crate::buffer::{Collection, Need, WriteBuffer};
 use crate::event_classes::HASH;
 use crate::family::Access::{Read, ReadWrite, Write};
@@ -30,7 +30,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("hincrby", 4, Write, Names(2), hincrby).notifies(HASH, "hincrby"),
     command("hincrbyfloat", 4, Write, Names(2), hincrbyfloat).notifies(HASH, "hincrbyfloat"),
     command("hkeys", 2, Read, Preview, hkeys),
-    command("hlen", 2, Read, Rows(select_count), |request, buffer| ranks::len(request, buffer, Type::Hash)),
+    command("hlen", 2, Read, Rows(select_count), hlen),
     command("hmget", -3, Read, Names(1), hmget),
     command("hmset", -4, Write, Names(2), |request, buffer| hset(request, buffer).map(|_| OK))
         .notifies(HASH, "hset"),
@@ -42,7 +42,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("hvals", 2, Read, Preview, hvals),
 ];
 
-/// The head has the count. But a leader may leave expired fields in it, if a read selects only other fields by name.
+/// The head has the count, which may include due fields. A leader removes them all before it tells a rank.
 fn select_count(_: &[Bytes], need: &mut Need) {
     need.select(Select::Rank { index: Index::Names, subkey: Bytes::new() }, 0);
 }
@@ -170,6 +170,15 @@ fn hincrbyfloat(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Re
 
 fn hkeys(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
     Ok(Reply::strings(in_insertion_order(&open(request, buffer)?.fields()?).map(|field| field.name)))
+}
+
+fn hlen(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    let mut hash = open(request, buffer)?;
+    // A script has not [prefetched](select_count) the rank.
+    if hash.rows(Index::Deadlines) > 0 {
+        hash.require_rank(Index::Names, &Bytes::new())?;
+    }
+    Ok(Reply::count(hash.len()))
 }
 
 fn hmget(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {

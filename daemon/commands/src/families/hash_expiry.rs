@@ -10,6 +10,7 @@ use super::expiry::Time::{self, Millis, Seconds, UnixMillis, UnixSeconds};
 use super::expiry::{TtlOption, after, conditions};
 use super::hash::{WRONG_FIELD_COUNT, counted_fields, get, open, set};
 use crate::buffer::{Collection, WriteBuffer};
+use crate::context::Context;
 use crate::event_classes::{Event, HASH};
 use crate::family::Access::{Read, ReadWrite, Write};
 use crate::family::Prefetch::Fields;
@@ -48,24 +49,27 @@ enum Change {
 
 impl Change {
     /// Parses a time. Also returns it in Unix milliseconds.
-    fn parse(request: &Request, time: Time, word: &[u8]) -> Result<(Self, u64), Reply> {
-        let args =
-            Arguments { name: request.definition.name, words: &request.words, context: request.context };
+    fn parse(request: &Request, now_ms: u64, time: Time, word: &[u8]) -> Result<(Self, u64), Reply> {
+        let context = Context { unix_ms: now_ms, ..request.context };
+        let args = Arguments { name: request.definition.name, words: &request.words, context };
         let (ms, date) = time.parse(&args, word, 0)?;
-        let unix_ms = date.map_or(request.context.unix_ms.saturating_add_signed(ms), i64::unsigned_abs);
+        let unix_ms = date.map_or(now_ms.saturating_add_signed(ms), i64::unsigned_abs);
         Ok((after(ms, date).map_or(Self::Passed, Self::Set), unix_ms))
     }
 
     /// The change for an option, whose flag means `flag`. Without an option, it means `missing`.
     fn of_option(
         request: &Request,
+        now_ms: u64,
         option: TtlOption<'_>,
         [missing, flag]: [Expiry; 2],
     ) -> Result<Self, Reply> {
         match option {
             TtlOption::Missing => Ok(Self::Set(missing)),
             TtlOption::Flag => Ok(Self::Set(flag)),
-            TtlOption::Given(time, word) => Self::parse(request, time, word).map(|(change, _)| change),
+            TtlOption::Given(time, word) => {
+                Self::parse(request, now_ms, time, word).map(|(change, _)| change)
+            }
         }
     }
 
@@ -110,7 +114,12 @@ fn expiry(hash: &mut Collection<'_>, name: &[u8]) -> Option<Expiry> {
     Some(expiry_of(hash.get(Index::Deadlines, &subkey).as_deref()))
 }
 
-/// The Unix time at which a field expires. Without a date, it depends on the clock of the caller.
+/// The date from which the times to live are measured.
+fn now_ms(request: &Request, buffer: &WriteBuffer) -> u64 {
+    buffer.unix_ms.unwrap_or(request.context.unix_ms)
+}
+
+/// The Unix time at which a field expires.
 fn expires_at(expiry: Expiry, now_ms: u64) -> Option<u64> {
     expiry.new_ttl_ms().map(|ms| expiry.date().map_or(now_ms.saturating_add(ms), Date::get))
 }
@@ -119,11 +128,12 @@ fn hexpire(request: &Request, buffer: &mut WriteBuffer, time: Time) -> Result<Re
     let (options, count_at) = options_from(request, 3)?;
     let [nx, xx, gt, lt] = conditions(options)?;
     let fields = counted_fields(request, count_at, 1)?;
-    let (change, new) = Change::parse(request, time, &request.words[2])?;
+    let now_ms = now_ms(request, buffer);
+    let (change, new) = Change::parse(request, now_ms, time, &request.words[2])?;
     let mut hash = open(request, buffer)?;
     let replies = fields.iter().map(|name| {
         let Some(old) = expiry(&mut hash, name) else { return NO_FIELD };
-        let is_refused = match expires_at(old, request.context.unix_ms) {
+        let is_refused = match expires_at(old, now_ms) {
             None => xx || gt,
             Some(old) => nx || gt && new <= old || lt && new >= old,
         };
@@ -146,8 +156,9 @@ fn hgetex(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
         ttl = ttl.and(&lowercase(option), b"persist", &mut options)?;
     }
     let fields = counted_fields(request, count_at, 1)?;
+    let now_ms = now_ms(request, buffer);
     let mut hash = open(request, buffer)?;
-    let change = Change::of_option(request, ttl, [Expiry::Keep, Expiry::Never])?;
+    let change = Change::of_option(request, now_ms, ttl, [Expiry::Keep, Expiry::Never])?;
     let values = fields.iter().map(|name| {
         let value = get(&mut hash, name);
         if let Some(old) = expiry(&mut hash, name) {
@@ -192,11 +203,12 @@ fn hsetex(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
         }
     }
     let (pairs, _) = counted_fields(request, count_at, 2)?.as_chunks();
+    let now_ms = now_ms(request, buffer);
     let mut hash = open(request, buffer)?;
     if key_exists.is_some_and(|required| required != hash.exists()) {
         return Ok(CONDITION_FAILED);
     }
-    let change = Change::of_option(request, ttl, [Expiry::Never, Expiry::Keep])?;
+    let change = Change::of_option(request, now_ms, ttl, [Expiry::Never, Expiry::Keep])?;
     // All fields are looked up, so that one round reads any that are missing.
     let mismatches =
         |required| pairs.iter().filter(|[name, _]| get(&mut hash, name).is_some() != required).count();
@@ -222,15 +234,12 @@ fn hsetex(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
 fn httl(request: &Request, buffer: &mut WriteBuffer, time: Time) -> Result<Reply, Reply> {
     request.integer(3)?;
     let fields = counted_fields(request, 3, 1).or(Err(SYNTAX))?;
+    let now_ms = now_ms(request, buffer);
     let mut hash = open(request, buffer)?;
     let unit = if time.in_seconds() { 1000 } else { 1 };
     let replies = fields.iter().map(|name| {
         let Some(expiry) = expiry(&mut hash, name) else { return NO_FIELD };
-        let ms = if time.is_absolute() {
-            expires_at(expiry, request.context.unix_ms)
-        } else {
-            expiry.new_ttl_ms()
-        };
+        let ms = if time.is_absolute() { expires_at(expiry, now_ms) } else { expiry.new_ttl_ms() };
         ms.map_or(NO_DEADLINE, |ms| Reply::count(ms.saturating_add(unit / 2) / unit))
     });
     Ok(Reply::Array(replies.collect()))

@@ -264,6 +264,22 @@ mutations! {
         OutageUnlimited,
         /// Outages: a pause that the last leader has not noticed ages the keys that it wrote afterwards.
         PausesCountAsOutage,
+        /// Outages: a wall clock that shows a date before the last logged one keeps its vote.
+        PastClockVotes,
+        /// A replica counts a time stamp's age from when it applies the entry.
+        StampAgedFromApply,
+        /// The new half of a split starts its clock from the last time stamp.
+        SplitRestartsClock,
+        /// A lock whose key was deleted can be taken at once.
+        RevokedLockGranted,
+        /// A new leader gives leases no time to be renewed.
+        LeasesAgeInOutage,
+        /// A waiter for a lock goes to the end of the queue with each request.
+        WaiterLosesPlace,
+        /// A client that has not waited takes a lock ahead of its waiters.
+        NewcomerTakesLock,
+        /// A registration does not learn that its key has been deleted.
+        DeletionWakesNobody,
         /// Outages: a node that hears none of its peers trusts its own wall clock.
         LoneClockTrusted,
         /// Outages: subscriptions and their history age during an outage.
@@ -559,6 +575,10 @@ mutations! {
         BlindWriteIgnoresLock,
         /// A hash keeps its version when a field expires.
         FieldExpiryKeepsVersion,
+        /// A read is served the due fields of a latched hash.
+        LatchShowsDueFields,
+        /// A time to live counts from the commit instead of the read.
+        TtlCountsFromCommit,
         /// A blind `HSET` keeps the deadline of the field that it overwrites.
         HsetKeepsDeadline,
         /// A renamed hash is missing from the schedule of fields.

@@ -1,6 +1,7 @@
 //! A replica's estimate of its partition's clock, and the leader's time stamps (docs/internals/partitions.md#time).
 
 mod origin;
+mod sightings;
 
 use std::time::Duration;
 
@@ -8,27 +9,25 @@ use haystack_wire::Instant;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
-use haystack_wire::message::data::{Call, stamp};
+use haystack_wire::message::data::{Call, Date, Moment, stamp};
 
 use super::replica::Replica;
 use crate::broadcast::ProposeError;
-use crate::mutation::mutate;
+use crate::mutation::{mutate, mutated};
 use crate::store::Store;
 pub(crate) use origin::Dates;
 use origin::Term;
+use sightings::Sightings;
 
-/// The partition's clock is slowed by 1/2000 (500 ppm), so that it never runs ahead of real time. NTP speeds up a
-/// host's clock by at most that much.
-const DRIFT_DIVISOR: u64 = 2000;
 /// While any state depends on the clock, a leader appends a time stamp at least this often. This bounds how far a
 /// restart sets the clock estimate back if the wall clocks cannot be used.
 const TICK_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Clock {
-    /// The partition's clock was at least `base` microseconds at the instant `at`.
-    base: u64,
-    at: Instant,
+    /// The partition's clock less this node's monotonic clock, in microseconds, by the last applied time stamp.
+    offset: i64,
+    sightings: Sightings,
     /// The last stamp that this leader has appended.
     stamped: u64,
     /// The log index after this leader's last tick.
@@ -37,11 +36,31 @@ pub(super) struct Clock {
     term: Term,
 }
 
+const fn micros(now: Instant) -> u64 {
+    now.as_nanos() / 1000
+}
+
+/// The offset of a clock that shows `time` at `now`.
+const fn offset_of(time: u64, now: Instant) -> i64 {
+    time.cast_signed() - micros(now).cast_signed()
+}
+
 impl Clock {
     /// Starts the estimate from the store's clock, which must have reached its value at or before `now`.
     pub(super) fn new(now: Instant, store: Option<&Store>) -> Self {
-        let base = store.map_or(0, Store::clock);
-        Self { base, at: now, stamped: 0, tick_end: LogIndex::ZERO, next_tick: now, term: Term::default() }
+        Self {
+            offset: offset_of(store.map_or(0, Store::clock), now),
+            sightings: Sightings::default(),
+            stamped: 0,
+            tick_end: LogIndex::ZERO,
+            next_tick: now,
+            term: Term::default(),
+        }
+    }
+
+    /// Continues the estimate of the partition from which this one has split off.
+    pub(super) fn inherit(&mut self, parent: &Self) {
+        self.offset = self.offset.max(parent.offset);
     }
 
     /// Forgets the time stamps and ticks that this replica appended as leader, since they may never be decided.
@@ -52,15 +71,18 @@ impl Clock {
         self.tick_end = LogIndex::ZERO;
     }
 
-    fn estimate(&self, now: Instant) -> u64 {
-        let elapsed = now.saturating_since(self.at).as_micros() as u64;
-        (self.base + self.term.outage + elapsed - elapsed.div_ceil(DRIFT_DIVISOR)).max(1)
+    /// The offset, with any outage that this leader has added.
+    const fn term_offset(&self) -> i64 {
+        self.offset + self.term.outage.cast_signed()
     }
 
-    /// A local instant by which the partition's clock will have reached `time`.
-    pub(super) fn instant_of(&self, time: u64) -> Instant {
-        let ahead = time.saturating_sub(self.base + self.term.outage);
-        self.at + Duration::from_micros(ahead.saturating_add(ahead / (DRIFT_DIVISOR - 1) + 2))
+    fn estimate(&self, now: Instant) -> u64 {
+        micros(now).saturating_add_signed(self.term_offset()).max(1)
+    }
+
+    /// The local instant at which the partition's clock reaches `time`.
+    pub(super) const fn instant_of(&self, time: u64) -> Instant {
+        Instant::from_nanos(time.saturating_add_signed(-self.term_offset()).saturating_mul(1000))
     }
 
     /// The partition's clock in microseconds. Valid on a [settled](Replica::is_settled) leader.
@@ -69,15 +91,46 @@ impl Clock {
         self.estimate(now)
     }
 
-    /// Resets the estimate to the time stamp just applied at `index`. A leader skips its own stamps, since each would
-    /// set its clock back by a round trip.
+    /// The start of the millisecond that `time` lies in. Milliseconds are those of the date, if that is known, so that
+    /// deadlines convert to dates and back without rounding.
+    pub(super) fn moment(&mut self, time: u64) -> Moment {
+        self.term.start.get_or_insert(time);
+        let date = self.term.date.map(|date| time.saturating_add_signed(date - self.term_offset()));
+        Moment {
+            time: time.saturating_sub(date.unwrap_or(time) % 1000),
+            date: date.and_then(|date| Date::new(date / 1000)),
+        }
+    }
+
+    /// A time that is at most a millisecond after that of any [moment](Self::moment) of this leader.
+    pub(super) fn term_start(&mut self, now: Instant, replica: &Replica) -> u64 {
+        if self.term.start.is_none() && replica.is_settled() {
+            self.term.start = Some(self.time(now, replica));
+        }
+        self.term.start.unwrap_or(0)
+    }
+
+    /// Resets the estimate to the time stamp just applied at `index`. A leader skips its own stamps, which follow from its
+    /// estimate.
     pub(super) fn handle_stamp_applied(&mut self, now: Instant, replica: &Replica, index: LogIndex) {
         if replica.broadcast.read_floor().is_none_or(|floor| index < floor) {
-            *self = Self::new(now, replica.store());
+            self.restart(now, replica);
         } else {
             // This leader's first stamp included the outage, which a change of roles can no longer undo.
-            self.base += std::mem::take(&mut self.term.outage);
+            self.offset += std::mem::take(&mut self.term.outage).cast_signed();
         }
+    }
+
+    /// Continues from the store's clock. The old estimate is dropped even if it is higher: the leader's host may have been
+    /// paused since, and the keys that it then wrote would expire early.
+    pub(super) fn restart(&mut self, now: Instant, replica: &Replica) {
+        let stamp = replica.store().map_or(0, Store::clock);
+        let sighted = self.sightings.offset_by(stamp).filter(|_| !mutated!(replica, StampAgedFromApply));
+        self.offset = offset_of(stamp, now).max(sighted.unwrap_or(i64::MIN));
+        self.stamped = 0;
+        self.tick_end = LogIndex::ZERO;
+        self.next_tick = now;
+        self.term = Term::default();
     }
 
     /// Appends a call or a write with the current time.
@@ -104,6 +157,7 @@ impl Clock {
         let index =
             replica.broadcast.propose(Entry { kind: EntryKind::Command, body: stamp(time, command) })?;
         self.stamped = time;
+        self.sightings.note_own(time, now);
         self.next_tick = now + TICK_PERIOD;
         Ok(index)
     }
@@ -170,13 +224,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_runs_slower_than_real_time_and_instant_of_is_the_inverse_of_estimate() {
-        let start = Instant::from_nanos(123_456_789);
-        let clock = Clock { base: 777, ..Clock::new(start, None) };
-        for ahead in [0, 1, 1998, 1999, 2000, 1_000_000, 86_400_000_000, 315_360_000_000_000] {
+    fn clock_runs_as_fast_as_the_host_and_instant_of_is_the_inverse_of_estimate() {
+        let start = Instant::from_nanos(123_456_000);
+        let clock = Clock { offset: offset_of(777, start), ..Clock::new(start, None) };
+        for ahead in [0, 1, 2000, 86_400_000_000, 315_360_000_000_000] {
             let at = clock.instant_of(777 + ahead);
-            assert!((ahead..=ahead + 2).contains(&(clock.estimate(at) - 777)), "{ahead}");
-            assert!(at - start >= Duration::from_micros(ahead + ahead / DRIFT_DIVISOR));
+            assert_eq!((clock.estimate(at), at - start), (777 + ahead, Duration::from_micros(ahead)));
         }
     }
 }

@@ -121,6 +121,7 @@ impl Check<'_> {
             | Call::Flush { .. }
             | Call::Tick { .. }
             | Call::SetOrigin { .. }
+            | Call::Resume { .. }
             | Call::EndSession { .. }
             | Call::TrimHistory
             | Call::ExpireFields(_)
@@ -182,7 +183,9 @@ impl Check<'_> {
         match query {
             Query::Read { keys } | Query::Observe { keys } => self.keys(keys.iter().map(|it| &it.key))?,
             Query::Wait { keys, .. } => self.keys(keys.iter().map(|it| &it.key))?,
-            Query::AwaitRelease { key, .. } | Query::IdleTime(key) => self.key(key)?,
+            Query::AwaitRelease { key, .. } | Query::AwaitTurn { key, .. } | Query::IdleTime(key) => {
+                self.key(key)?
+            }
             Query::List { prefix, .. }
             | Query::ListTyped { prefix, .. }
             | Query::ListFlushable { prefix, .. } => {

@@ -1,23 +1,24 @@
 //! A leader's choice of the [hash fields](crate::store::Fields) that expire next (docs/internals/partitions.md#time).
 //!
-//! It proposes `ExpireFields` entries on three occasions:
+//! It proposes `ExpireFields` entries on these occasions:
 //!
 //! - The [`Expirer`] follows the schedule, at the pace at which the node frees expired keys. It skips reserved and locked keys.
 //! - A key is [handed over](Expirer::hand_over) to a latch or a lock. A contended key is free at no other time.
-//! - A read of a hash with due fields [waits](super::blocked) for their removal. If it needs only some, or they are too many, it
-//!   waits only for those that it names.
+//! - A read [waits](super::blocked) for the removal of the due fields that it [would show](awaited).
+//! - A write or a listing meets a hash that has [only due fields](emptied), and must find it absent.
 //!
 //! Each entry gives its hashes new versions, which fails the optimistic transactions on them. Those then take latches, and no
-//! field expires after a latch's first read. Writers therefore progress, however often fields expire.
+//! field expires while a latch is held, except for its holder's first read. Writers therefore progress, however often fields
+//! expire. Other readers wait for the next handover.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::message::data::{Call, DueFields, EXPIRED_FIELDS_MAX};
+use haystack_wire::message::data::{Call, DueFields, EXPIRED_FIELDS_MAX, Wanted};
 use haystack_wire::message::fetch::{Pinning, Selector};
 use haystack_wire::message::rows::{Select, Selection};
 
@@ -28,8 +29,8 @@ use super::replica::Replica;
 use crate::store::Store;
 
 const ENTRY_FIELDS: u64 = EXPIRED_FIELDS_MAX as u64;
-/// The most fields whose removal a read awaits without having named them.
-const AWAITED_FIELDS_MAX: u64 = 16 * ENTRY_FIELDS;
+/// The most fields whose removal a preview awaits. It shows none of a hash that has more.
+const PREVIEWED_FIELDS_MAX: u64 = 16 * ENTRY_FIELDS;
 /// An entry takes no further hash once its keys have this many bytes, so that its changes fit in one reply to a watcher.
 const KEY_BYTES_MAX: usize = 64 << 10;
 /// The pause after a pass that has left nothing due. Hashes keep their versions meanwhile, so that `WATCH` can succeed.
@@ -37,7 +38,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// A pause ends early once this many deadlines have been set.
 const PAUSED_DEADLINES_MAX: u64 = 16 * ENTRY_FIELDS;
 /// A field is overdue this many microseconds after its deadline. The schedule alone would have removed it by then.
-pub(super) const OVERDUE: u64 = 150_000;
+const OVERDUE: u64 = 150_000;
 /// The extra fields that may be removed for each deadline that is set, so that removal keeps up with writers.
 const REMOVED_PER_DEADLINE: u64 = 2;
 /// The most such fields at once. It matches the most deadlines that admission lets writers set in one round.
@@ -104,57 +105,84 @@ fn propose_shares(
     batch.propose(now, clock, replica).or(end)
 }
 
-/// How a read relates to the latches on its keys, which decides whether it waits for due fields.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Turn {
-    /// No latch is in its way, or it has just been granted its own.
-    Free,
-    /// A key is reserved, perhaps by the reader itself, and must keep its version.
-    Taken,
+/// What a read shows of a hash.
+#[derive(Default)]
+struct Shown<'a> {
+    named: Vec<&'a Bytes>,
+    /// Whether it shows or counts fields that it does not name.
+    surveys: bool,
+    /// Whether it shows all fields of a small hash, or the reader is likely to ask for more.
+    previews: bool,
+    /// Whether it reads a pinned version, which has had no due field.
+    is_pinned: bool,
+    due_at: Option<u64>,
 }
 
 /// The fields that must be removed before a read at `time` is served.
 #[cold]
 pub(super) fn awaited(store: &Store, target: &Target, time: u64) -> Vec<DueFields> {
-    let selectors = if let Target::Fetch(_, selectors) = target { &selectors[..] } else { &[] };
-    let mut selected = BTreeMap::<u32, Vec<&Bytes>>::new();
-    let mut surveyed = BTreeSet::new();
-    let mut pinned = BTreeSet::new();
-    for selector in selectors {
-        match selector {
-            Selector::Rows(Selection { key, select: Select::Row { subkey, .. }, .. }) => {
-                selected.entry(*key).or_default().push(subkey);
+    let mut shown = BTreeMap::<u32, Shown<'_>>::new();
+    if let Target::Fetch(keys, selectors) = target {
+        for (at, selector) in selectors.iter().filter_map(|it| Some((it.key()?, it))) {
+            let shown = shown.entry(at).or_default();
+            match selector {
+                Selector::Rows(Selection { select: Select::Row { subkey, .. }, .. }) => {
+                    shown.named.push(subkey)
+                }
+                Selector::Rows(Selection { select: Select::Preview, .. }) => shown.previews = true,
+                Selector::Pin(_, Pinning::Keep) => {
+                    shown.previews = true;
+                    // The reader would go on with another one's pin, which is from before these deadlines.
+                    shown.surveys |= keys.get(at as usize).is_some_and(|Wanted { key, .. }| {
+                        let item = store.keys().item(key, false, 0);
+                        item.is_some_and(|item| store.is_pinned(key, item.version.index))
+                    });
+                }
+                Selector::Rows(_) => shown.surveys = true,
+                Selector::Pin(_, Pinning::AsOf(index)) => {
+                    shown.is_pinned =
+                        keys.get(at as usize).is_some_and(|it| store.is_pinned(&it.key, *index));
+                }
+                Selector::DueAt(_, time) => shown.due_at = Some(*time),
+                Selector::Parts(_) | Selector::Look | Selector::Dates | Selector::Moment => {}
             }
-            Selector::Rows(Selection { key, .. }) => _ = surveyed.insert(*key),
-            Selector::Pin(key, Pinning::AsOf(_)) => _ = pinned.insert(*key),
-            _ => {}
         }
     }
     let fields = store.fields();
-    let mut room = AWAITED_FIELDS_MAX;
     let mut awaited = Vec::new();
-    // The read of a pinned version continues an earlier one, which has waited already.
-    for (at, key) in (0..).zip(target.keys()).filter(|(at, _)| !pinned.contains(at)) {
-        let backlog = fields.backlog(key, time);
+    for (at, key) in (0..).zip(target.keys()) {
+        let Shown { named, surveys, previews, is_pinned, due_at } = shown.remove(&at).unwrap_or_default();
+        let time = due_at.map_or(time, |earlier| earlier.min(time));
+        let backlog = if is_pinned { 0 } else { fields.backlog(key, time) };
         if backlog == 0 {
             continue;
         }
-        let subkeys = selected.remove(&at).unwrap_or_default();
-        // Every read shows whether the key exists.
-        let needs_all = subkeys.is_empty()
-            || surveyed.contains(&at)
-            || fields.is_any_due(key, time.saturating_sub(OVERDUE))
-            || fields.are_all_due(key, time);
-        if needs_all && backlog <= room {
-            room -= backlog;
+        // Every read shows whether the key exists, now and once the reader has deleted the fields that it names.
+        let live = fields.count_live(key, time).unwrap_or(0);
+        if surveys || live == 0 || (previews || live <= named.len() as u64) && backlog <= PREVIEWED_FIELDS_MAX
+        {
             awaited.push(earliest(key.clone(), backlog));
             continue;
         }
-        let named = fields.due_among(key, subkeys.into_iter(), time).take(EXPIRED_FIELDS_MAX);
+        let named = fields.due_among(key, named.into_iter(), time).take(EXPIRED_FIELDS_MAX);
         let due = DueFields { key: key.clone(), named: named.cloned().collect(), earliest: 0 };
         awaited.extend((!due.named.is_empty()).then_some(due));
     }
     awaited
+}
+
+/// Those of these keys that are hashes whose fields are all due. One removal deletes each.
+#[cold]
+pub(super) fn emptied<'a>(store: &Store, keys: impl Iterator<Item = &'a Bytes>, time: u64) -> Vec<DueFields> {
+    let fields = store.fields();
+    let keys = keys.filter(|key| fields.backlog(key, time) > 0 && fields.count_live(key, time) == Some(0));
+    keys.map(|key| earliest(key.clone(), 1)).collect()
+}
+
+/// Proposes to delete the [`emptied`] hashes among these keys.
+pub(super) fn delete_emptied<'a>(cx: &mut Context<'_>, keys: impl Iterator<Item = &'a Bytes>, time: u64) {
+    let hashes = cx.replica.store().map(|store| emptied(store, keys, time)).unwrap_or_default();
+    propose_shares(cx.now, cx.clock, cx.replica, hashes.into_iter().map(|due| (due.key, 1)).collect());
 }
 
 /// Removes the fields that no read asks for. It makes *passes* over the due hashes, each of which takes one or more steps.
@@ -244,15 +272,19 @@ impl Expirer {
         (limit - room) as usize
     }
 
-    /// Proposes to remove the due fields of keys that are about to be reserved or locked, if one is `lateness` microseconds
-    /// late. The caller must make the writer follow these entries.
-    pub(super) fn hand_over(&mut self, cx: &mut Context<'_>, keys: &[Bytes], lateness: u64) {
+    /// Proposes to remove the due fields of keys that are about to be reserved or locked, if the schedule has fallen
+    /// behind on them. Removing any sooner would fail each `WATCH`. The caller must make the writer follow these entries.
+    pub(super) fn hand_over(&mut self, cx: &mut Context<'_>, keys: &[Bytes]) {
         let Some(store) = cx.replica.store().filter(|store| store.fields().is_any_scheduled()) else {
             return;
         };
         let time = cx.clock.time(cx.now, cx.replica);
-        let late = keys.iter().filter(|key| store.fields().is_any_due(key, time.saturating_sub(lateness)));
-        let mut shares = Vec::from_iter(late.map(|key| (key.clone(), store.fields().backlog(key, time))));
+        let is_behind = |(key, backlog): &(&Bytes, u64)| {
+            *backlog >= ENTRY_FIELDS
+                || *backlog > 0 && store.fields().is_any_due(key, time.saturating_sub(OVERDUE))
+        };
+        let late = keys.iter().map(|key| (key, store.fields().backlog(key, time))).filter(is_behind);
+        let mut shares = Vec::from_iter(late.map(|(key, backlog)| (key.clone(), backlog)));
         if shares.is_empty() {
             return;
         }

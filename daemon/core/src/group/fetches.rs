@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::ids::LogIndex;
-use haystack_wire::message::data::{Observed, Response, TRANSACTION_BYTES_MAX, Wanted};
+use haystack_wire::message::data::{Observed, TRANSACTION_BYTES_MAX, Wanted};
 use haystack_wire::message::fetch::Selector;
-use haystack_wire::message::rows::{ROW_BYTES_MAX, Select, Selection};
+use haystack_wire::message::rows::{Excerpt, ROW_BYTES_MAX, Select, Selection};
 
 use crate::store::{FETCH_BYTES_MAX, FetchBudget, LongStrings, Store};
 
@@ -28,18 +27,27 @@ pub(super) struct Fetches {
     pub(super) period_end: Instant,
 }
 
+/// The result of reading rows.
+pub(super) enum Fetched {
+    Read(Vec<Excerpt>),
+    /// The client must download a row. An answer without it would make the client ask again forever.
+    TooLarge,
+    /// The read must wait for a later period.
+    Busy,
+}
+
 impl Fetches {
-    /// Adds the selected rows to the state of the keys. Returns `None` if the read must wait for a later period.
-    pub(super) fn answer(
+    /// Reads the selected rows of keys with these states. The times to live of fields are measured from `time`.
+    pub(super) fn excerpts(
         &mut self,
         store: &Store,
-        (at, time): (LogIndex, u64),
+        time: u64,
         wanted: &[Wanted],
-        mut keys: Vec<Observed>,
+        keys: &mut [Observed],
         selections: &[Selector],
         downloads: bool,
-    ) -> Option<Response> {
-        let strings = LongStrings::take(&mut keys, selections);
+    ) -> Fetched {
+        let strings = LongStrings::take(keys, selections);
         let used: usize = keys.iter().map(Observed::encoded_len).sum();
         let is_busy = self.is_busy();
         // Trying a long range would only waste the budget of the small reads.
@@ -61,22 +69,22 @@ impl Fetches {
         let mut budget = FetchBudget::new(room.min(left));
         let mut excerpts = Vec::new();
         if store.keys().has_collections() {
-            excerpts = store.collections().excerpts(wanted, &mut keys, selections, time, &mut budget);
+            excerpts = store.collections().excerpts(wanted, keys, selections, time, &mut budget);
         }
         excerpts.extend(strings.excerpts(selections, &mut budget));
-        // The client must download such a row. An answer without it would make the client ask again forever.
         if !is_busy && budget.spent == 0 && budget.refused > ROW_BYTES_MAX {
-            return Some(Response::TooLarge);
+            return Fetched::TooLarge;
         }
         if is_busy {
             self.spent_on_small += budget.spent;
         } else {
             self.spent += budget.spent;
         }
-        if excerpts.is_empty() {
-            return Some(Response::Observed { at, keys });
+        if is_busy && budget.is_exceeded && !excerpts.is_empty() {
+            Fetched::Busy
+        } else {
+            Fetched::Read(excerpts)
         }
-        (!is_busy || !budget.is_exceeded).then_some(Response::Fetched { at, keys, excerpts })
     }
 
     /// Whether the period serves no more large reads.

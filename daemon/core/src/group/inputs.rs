@@ -7,6 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, NodeId, SessionId, ViewId};
 use haystack_wire::keys::Rights;
+use haystack_wire::level::Level;
 use haystack_wire::message::backup::{BackupRequest, Loss};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
@@ -254,7 +255,9 @@ impl Group {
     ) -> Heard {
         let heard = self.replica.classify(from, view);
         if heard == Heard::Taken && !self.is_halted() {
+            let len = self.replica.broadcast.len();
             self.replica.handle_message(now, from, message);
+            self.note_arrival(now, len);
             self.pump(now, sink);
         }
         heard
@@ -295,6 +298,11 @@ impl Group {
     /// Handles the vote that came with the request that was just submitted. Returns whether it has confirmed a read.
     pub fn on_vote(&mut self, voter: NodeId, vote: ReadVote, reply_to: ReplyTo, id: u64) -> bool {
         self.replica.is_confirmed_by(voter, vote) && self.requests.confirm_read(&self.replica, reply_to, id)
+    }
+
+    /// Sets the cluster's feature level.
+    pub const fn set_level(&mut self, level: Level) {
+        self.replica.level = level;
     }
 
     /// Changes the length of the leases that this replica requests as a leader. Zero disables them.

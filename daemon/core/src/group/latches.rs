@@ -21,9 +21,9 @@ use haystack_wire::message::data::{self, Response, TransactionId, Wanted};
 use haystack_wire::message::fetch::Hold;
 use haystack_wire::message::flush::covers;
 
-use super::blocked::Blocked;
+use super::blocked::{Blocked, Turn};
 use super::context::Context;
-use super::expirer::{Expirer, Turn};
+use super::expirer::Expirer;
 use super::reads::{Read, Reads, Target};
 use super::waiting::Waiting;
 use super::{Machine, Out, ReplyTo};
@@ -110,6 +110,12 @@ impl Latches {
     /// Whether any request holds the key, or waits for it.
     pub(super) fn is_reserved(&self, now: Instant, key: &[u8]) -> bool {
         self.reservations.blocks(key, (now, self.next_serial))
+    }
+
+    /// Whether a request holds the key, and so relies on its version.
+    pub(super) fn is_held(&self, key: &[u8]) -> bool {
+        // No waiter ranks before this.
+        self.reservations.blocks(key, (Instant::ZERO, 0))
     }
 
     /// Whether a latch holds a scope with this key.
@@ -473,7 +479,8 @@ impl Latches {
             let Some(store) = cx.replica.store() else { return };
             if place.state == State::Waiting && !place.is_blocked(store, &self.reservations) {
                 // The latch drains these entries too, so its holder reads the versions that they leave.
-                expirer.hand_over(cx, &place.writer.keys, 0);
+                blocked.hand_over(cx, &place.writer.keys);
+                expirer.hand_over(cx, &place.writer.keys);
                 place.state = State::Draining { end: cx.replica.broadcast.len() };
                 mutate!(cx.replica, ScopeUndrained if !place.writer.scopes.is_empty() => place.state = State::Draining { end: applied });
             }
@@ -488,7 +495,7 @@ impl Latches {
                         place.grant(cx.now, hold);
                         let time = cx.clock.time(cx.now, cx.replica);
                         let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
-                        blocked.serve_read(cx, waiting, read, time, Turn::Free);
+                        blocked.serve_read(cx, waiting, read, time, Turn::Holder);
                     } else {
                         place.grant(cx.now, Hold::Renewable);
                         place.granted_at = Some(applied);

@@ -82,6 +82,9 @@ impl Group {
     fn on_broadcast_output(&mut self, now: Instant, output: broadcast::Output, sink: &mut Sink) {
         match output {
             broadcast::Output::Send { to, message } => {
+                if let Some(message) = self.stamp_age_for(now, &message) {
+                    sink.push_back(Out::Broadcast { to: to.clone(), message });
+                }
                 let message = PeerMessage::Broadcast { group: self.id(), view: self.view(), message };
                 sink.push_back(Out::Broadcast { to, message });
             }
@@ -104,7 +107,7 @@ impl Group {
             broadcast::Output::Install { snapshot } => {
                 self.transfer.install(snapshot, &mut self.replica.machine);
                 self.emptied = None;
-                self.clock = Clock::new(now, self.store());
+                self.clock.restart(now, &self.replica);
                 if self.map().is_some() {
                     sink.push_back(Out::Map);
                 }

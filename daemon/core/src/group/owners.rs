@@ -116,6 +116,7 @@ impl Uses {
             // Admission refuses these from any client.
             Call::Tick { .. }
             | Call::SetOrigin { .. }
+            | Call::Resume { .. }
             | Call::EndSession { .. }
             | Call::TrimHistory
             | Call::ExpireFields(_)

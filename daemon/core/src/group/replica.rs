@@ -7,6 +7,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, ViewId};
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::broadcast::{BroadcastMessage, EntryKind};
 use haystack_wire::message::client::{Command, Outcome, Refusal, Reply, RouteHint};
@@ -48,6 +49,8 @@ pub(super) struct Replica {
     pub(super) applying: Applying,
     /// Whether the replica has yet to add the time without a leader to the partition's clock, in its current role.
     pub(super) awaits_dates: bool,
+    /// The cluster's feature level, as far as the node knows.
+    pub(super) level: Level,
     /// The current view.
     began: ViewStart,
     /// Where the earliest view began that this replica has been in, within the current history.
@@ -108,6 +111,7 @@ impl Replica {
             mutations: config.mutations,
             applying: Applying::Current,
             awaits_dates: false,
+            level: Level::default(),
             first_start: began.start,
             began,
             epoch: Epoch(0),

@@ -26,10 +26,10 @@ use haystack_wire::time::earliest;
 use super::blocked::Blocked;
 use super::context::Context;
 use super::evictor::idle_time;
-use super::expirer::{Expirer, OVERDUE};
+use super::expirer::Expirer;
 use super::guards::Guards;
 use super::latches::{Attempt, Latches, Work, Writer, resubmit};
-use super::lock_queues::LockQueues;
+use super::lock_queues::{Ask, LockQueues};
 use super::merged::writes_watched_key;
 use super::prefetch::prefetch_reads;
 use super::proposals::{Proposal, Proposals};
@@ -219,12 +219,15 @@ impl Requests {
                 self.keep_journal(cx.replica);
             }
             Ok(Query::AwaitRelease { key, wait_ms }) => {
-                if let Err(refusal) =
-                    self.lock_queues.on_await(cx, &mut self.waiting, (reply_to, id), &key, wait_ms)
-                {
-                    return cx.refuse(reply_to, id, refusal);
-                }
-                self.keep_journal(cx.replica);
+                self.on_await(cx, (reply_to, id), &key, Ask::Once(wait_ms));
+            }
+            Ok(Query::AwaitTurn { key, wait_ms, place }) => {
+                self.on_await(
+                    cx,
+                    (reply_to, id),
+                    &key,
+                    place.map_or(Ask::Place, |place| Ask::Turn(place, wait_ms)),
+                );
             }
             Ok(
                 Query::Watch { history, .. }
@@ -265,6 +268,13 @@ impl Requests {
             Err(_) => return cx.refuse(reply_to, id, Refusal::Malformed),
         }
         Handled::Taken
+    }
+
+    fn on_await(&mut self, cx: &mut Context<'_>, (reply_to, id): (ReplyTo, u64), key: &[u8], ask: Ask) {
+        if let Err(refusal) = self.lock_queues.on_await(cx, &mut self.waiting, (reply_to, id), key, ask) {
+            cx.refuse(reply_to, id, refusal);
+        }
+        self.keep_journal(cx.replica);
     }
 
     fn on_watch(&mut self, cx: &mut Context<'_>, reply_to: ReplyTo, id: u64, watch: Watch) {
@@ -366,6 +376,7 @@ impl Requests {
         if self.headroom.is_some_and(|headroom| headroom.attainable < 0) {
             cx.clock.trim_history(cx.now, cx.replica);
         }
+        self.delete_emptied_hashes(cx, command);
         let verdict = match self.admit(cx, command, options.is_draining) {
             Err(Refusal::Full) if cx.clock.trim_history(cx.now, cx.replica) => Err(Refusal::Overloaded),
             Err(Refusal::Full)
@@ -395,6 +406,9 @@ impl Requests {
             }
             Ok(Admitted::Append(_)) if Call::is_add(command) && self.meets_other_writers(cx, command) => {
                 Err(Refusal::Declined(Decline::BlindWrite))
+            }
+            Ok(Admitted::Append(_)) if self.lock_queues.is_out_of_turn(cx.replica, command) => {
+                Err(Refusal::Declined(Decline::Contended))
             }
             // Only a lock in its scopes makes admission refuse a flush in this way.
             Err(Refusal::Overloaded) if Call::is_flush(command) => Ok(Admitted::Wait(Bytes::new())),
@@ -466,7 +480,7 @@ impl Requests {
                 && matches!(verdict, Ok(Admitted::Append(_)))
             {
                 // If the transaction has read such a hash, it fails. Its next attempt has a latch, and is spared.
-                self.expirer.hand_over(cx, &writer.keys, OVERDUE);
+                self.expirer.hand_over(cx, &writer.keys);
             }
         } else if let Ok(Call::Finish { id, updates, .. }) = decode_whole(command, "call") {
             latches.handle_finish(cx, id, !updates.is_empty());
@@ -570,6 +584,9 @@ impl Requests {
         command: &Bytes,
         is_draining: bool,
     ) -> Result<Admitted, Refusal> {
+        let pending = self.proposals.reservations();
+        pending.level = cx.replica.level;
+        pending.term_start = cx.clock.term_start(cx.now, cx.replica);
         let Machine::Data(store) = &mut cx.replica.machine else { return Err(Refusal::Malformed) };
         // A `Subscribe` comes from a query, which has no headroom, so it does not show that a shortage has ended.
         if self.size_at_shortage.is_some()
@@ -758,6 +775,7 @@ impl Requests {
             latches.advance(cx, &mut self.blocked, &mut self.waiting, &mut self.expirer);
             self.latches.take_if(|latches| latches.is_idle());
         }
+        self.expire_awaited_fields(cx);
         !self.blocked.is_empty()
     }
 
@@ -833,8 +851,8 @@ impl Requests {
                     self.waits.remove(ticket, &hashes);
                     self.on_read(cx, reply_to, id, Target::WaitTimeout);
                 }
-                Awaited::Release(key) => {
-                    self.lock_queues.remove(&key, ticket);
+                Awaited::Release(key, place) => {
+                    self.lock_queues.time_out(cx.now, &key, place);
                     self.on_read(cx, reply_to, id, Target::WaitTimeout);
                 }
                 Awaited::Invalidation => _ = self.on_read(cx, reply_to, id, Target::WaitTimeout),

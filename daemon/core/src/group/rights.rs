@@ -5,7 +5,7 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::client::{Request, RequestBody};
-use haystack_wire::message::data::{Call, Kind};
+use haystack_wire::message::data::{Call, Kind, Query};
 use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::forward::ForwardRequest;
@@ -27,6 +27,8 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
             Kind::Query if ScopeRequest::matches(bytes) => false,
             Kind::Query if DownloadRequest::matches(bytes) => permits_download(rights, request, bytes),
             Kind::Call => rights.write && (rights.read || !returns_values(bytes)),
+            // The first waiter keeps all others from a lock.
+            Kind::Query if Query::is_await_turn(bytes) => rights.read && rights.write,
             Kind::Query if KeyRequest::matches(bytes) => {
                 rights.read && rights.write || permits_latch_request(rights, bytes)
             }
@@ -73,6 +75,7 @@ fn returns_values(call: &Bytes) -> bool {
             | Call::Add { .. }
             | Call::Tick { .. }
             | Call::SetOrigin { .. }
+            | Call::Resume { .. }
             | Call::EndSession { .. }
             | Call::TrimHistory
             | Call::ExpireFields(_)

@@ -12,7 +12,9 @@ use haystack_wire::message::data::{
 use haystack_wire::message::fetch::Selector;
 
 use super::ReplyTo;
-use super::fetches::Fetches;
+use super::clock::Clock;
+use super::expirer::emptied;
+use super::fetches::{Fetched, Fetches};
 use super::reads::Target;
 use crate::mutation::mutated;
 use crate::store::{Listing, Obstacle, Page, Rows, Store};
@@ -42,16 +44,18 @@ fn observe(
     keys: &[Wanted],
     selections: &[Selector],
     time: u64,
+    measured_from: u64,
 ) -> Result<Vec<Observed>, Unserved> {
     store.keys().prefetch_keys(keys.iter().map(|wanted| &wanted.key));
     let mut observed = Vec::with_capacity(keys.len());
     for Wanted { key, needs_value } in keys {
         let mut item = read_key(store, key, *needs_value, time)?;
         // Only a client that asks for dates gets them.
-        if let Some(Item { ttl_ms: Some(_), date, .. }) = &mut item
-            && selections.last() == Some(&Selector::Dates)
+        if let Some(Item { ttl_ms: Some(ttl_ms), date, .. }) = &mut item
+            && matches!(selections.last(), Some(Selector::Dates | Selector::Moment))
+            && let Some(remaining) = store.keys().remaining(key, measured_from)
         {
-            *date = store.keys().date(key);
+            (*ttl_ms, *date) = remaining;
         }
         observed.push(item.map_or_else(|| store.keys().absence(key), Observed::Present));
     }
@@ -81,8 +85,9 @@ pub(super) fn note_found(rows: &mut Rows, target: &Target, outcome: &Outcome) {
         }
         // A collection has no value to ask for, so a fetch must say when it only looks.
         (Target::Fetch(keys, selections), Outcome::Response(response))
-            if let Response::Observed { keys: states, .. } | Response::Fetched { keys: states, .. } =
-                &**response
+            if let Response::Observed { keys: states, .. }
+            | Response::Fetched { keys: states, .. }
+            | Response::Timed { keys: states, .. } = &**response
                 && !selections.contains(&Selector::Look) =>
         {
             let used = keys.iter().zip(states).filter(|(_, state)| matches!(state, Observed::Present(_)));
@@ -97,6 +102,7 @@ pub(super) fn evaluate(
     target: &Target,
     at: LogIndex,
     time: u64,
+    clock: &mut Clock,
     ReplyTo { downloads, caller, .. }: ReplyTo,
     fetches: &mut Fetches,
 ) -> Result<Outcome, Unserved> {
@@ -124,25 +130,26 @@ pub(super) fn evaluate(
             }
             bounded(Response::Items { at, items })
         }
-        Target::Fetch(keys, selections)
-            if store.keys().has_collections()
-                || selections.iter().any(|it| matches!(it, Selector::Parts(_))) =>
-        {
-            bounded(
-                fetches
-                    .answer(
-                        store,
-                        (at, time),
-                        keys,
-                        observe(store, keys, selections, time)?,
-                        selections,
-                        downloads,
-                    )
-                    .ok_or(Unserved::Busy)?,
-            )
-        }
         Target::Fetch(keys, selections) => {
-            bounded(Response::Observed { at, keys: observe(store, keys, selections, time)? })
+            // A read that has waited may show keys that were written since it was first tried.
+            let latest = time.max(store.clock());
+            let moment = (selections.last() == Some(&Selector::Moment)).then(|| clock.moment(latest));
+            let from = moment.map_or(latest, |moment| moment.time);
+            let mut observed = observe(store, keys, selections, time, from)?;
+            let mut excerpts = Vec::new();
+            if store.keys().has_collections() || selections.iter().any(|it| matches!(it, Selector::Parts(_)))
+            {
+                match fetches.excerpts(store, from, keys, &mut observed, selections, downloads) {
+                    Fetched::Read(read) => excerpts = read,
+                    Fetched::TooLarge => return Ok(Response::TooLarge.into()),
+                    Fetched::Busy => return Err(Unserved::Busy),
+                }
+            }
+            bounded(match moment {
+                Some(moment) => Response::Timed { moment, at, keys: observed, excerpts },
+                None if excerpts.is_empty() => Response::Observed { at, keys: observed },
+                None => Response::Fetched { at, keys: observed, excerpts },
+            })
         }
         Target::Leadership => BackupReply::Done.into(),
         Target::WaitTimeout => Response::Woken(Vec::new()).into(),
@@ -174,7 +181,15 @@ pub(super) fn evaluate(
             // The keys of other databases are removed from the reply later.
             let is_shown =
                 |entry: &Listed| caller.database.is_none_or(|it| Database::showing(&entry.key) == Some(it));
-            match (store.keys().read_page(listing, time).map_err(Unserved::Blocked)?, list) {
+            let page = store.keys().read_page(listing, time).map_err(Unserved::Blocked)?;
+            if let Page::Entries(entries, _) = &page
+                && store.fields().next_due().is_some_and(|due| due <= time)
+                && let hashes = emptied(store, entries.iter().map(|it| &it.key), time)
+                && !hashes.is_empty()
+            {
+                return Err(Unserved::Blocked(Obstacle::Fields(hashes)));
+            }
+            match (page, list) {
                 (Page::Entries(entries, more), Some(list)) if list.omits_locks => {
                     without_locks(store, at, entries, more).into()
                 }

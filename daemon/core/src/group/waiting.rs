@@ -30,7 +30,7 @@ pub(super) enum Awaited {
     /// A [`Wait` query](super::waits) waits for a new version of one of the keys with these hashes.
     Version(Vec<u64>),
     /// A client [waits](super::lock_queues) for the named lock with this key.
-    Release(Bytes),
+    Release(Bytes, u64),
     /// The poll of a [tracker](super::trackers) waits for an invalidation.
     Invalidation,
 }

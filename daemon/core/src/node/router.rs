@@ -85,6 +85,8 @@ impl Latencies {
             Outcome::Response(response) => match **response {
                 Response::Items { .. }
                 | Response::Fetched { .. }
+                | Response::Timed { .. }
+                | Response::Queued(_)
                 | Response::Observed { .. }
                 | Response::Count(_)
                 | Response::IdleTime(_)

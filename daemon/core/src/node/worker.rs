@@ -566,7 +566,10 @@ impl Worker {
         let lease =
             mode.read_lease_ms.map_or(self.configured_lease, |millis| Duration::from_millis(millis.into()));
         self.config.read_lease = lease;
-        self.groups.values_mut().for_each(|group| group.set_lease(lease));
+        for group in self.groups.values_mut() {
+            group.set_lease(lease);
+            group.set_level(mode.level);
+        }
     }
 
     pub(super) fn set_memory_limit(&mut self, limit: u64) {

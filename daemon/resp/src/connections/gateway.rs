@@ -117,6 +117,7 @@ impl Gateway {
                 pool.tickets.clone(),
                 pool.cursors.clone(),
                 pool.cache_rules.clone(),
+                pool.level.clone(),
             ),
             executor: Executor::default(),
             tracking: Default::default(),

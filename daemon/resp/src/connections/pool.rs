@@ -16,6 +16,7 @@ use haystack_memory::Budget;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::level::Level;
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::inspection::KeyRate;
@@ -75,6 +76,7 @@ pub struct Pool {
     /// The values that `CONFIG SET` has changed.
     pub(super) settings: Locked<BTreeMap<&'static str, i64>>,
     pub(super) cache_rules: Locked<CacheRules>,
+    pub(super) level: Locked<Level>,
     /// The connection that last changed `maxmemory-policy`, until all nodes have confirmed that change.
     pub(super) unconfirmed_policy: Locked<Option<ConnectionId>>,
     /// The same for `notify-keyspace-events`.
@@ -212,6 +214,11 @@ impl Pool {
             .zip(stats.used_bytes)
             .for_each(|(peak, used)| *peak = used.max(*peak));
         *self.node.write() = stats;
+    }
+
+    /// Sets the cluster's feature level.
+    pub fn set_level(&self, level: Level) {
+        *self.level.write() = level;
     }
 
     /// Sets the cluster's cache rules.

@@ -16,6 +16,7 @@ use haystack_instrument::mutate;
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR, SlotRange};
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::client::{Decline, Refusal};
@@ -271,6 +272,7 @@ pub(crate) struct Backend {
     /// Whether pops leave unacknowledged deliveries. Deleting a key must then also delete its deliveries.
     pub(crate) redelivers: bool,
     pub(super) cache_rules: Locked<CacheRules>,
+    pub(super) level: Locked<Level>,
     /// The limits of this gateway's lane.
     pub(crate) limits: Limits,
     /// The configured timeout. In the bulk lane it applies to each request, and not to a whole unit.
@@ -421,6 +423,7 @@ impl Backend {
         tickets: Locked<Tickets>,
         cursors: Locked<Cursors>,
         cache_rules: Locked<CacheRules>,
+        level: Locked<Level>,
     ) -> Self {
         Self {
             now: Instant::ZERO,
@@ -436,6 +439,7 @@ impl Backend {
             obstacles: Obstacles::default(),
             redelivers: false,
             cache_rules,
+            level,
             limits: Limits::SMALL,
             timeout: TIMEOUT,
             flights: IdMap::default(),

@@ -25,6 +25,7 @@ mod following;
 mod footprints;
 mod idle_time;
 mod inputs;
+mod instant;
 mod latch;
 mod lister;
 mod memory;
@@ -48,6 +49,7 @@ use haystack_commands::script::Allowance;
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
+use haystack_wire::level::Feature;
 use haystack_wire::message::client::Decline;
 use haystack_wire::message::data::Transaction;
 use haystack_wire::message::fetch::Pinning;
@@ -234,7 +236,9 @@ struct Attempt {
     supplies: u32,
     /// In the bulk lane, the number of rows that were read.
     read_rows: usize,
-    /// The wall clock that the scripts see in every pass.
+    /// When the attempt sent its first read.
+    began: Option<Instant>,
+    /// The wall clock that the scripts see in every pass, unless the attempt has an [instant] with a date.
     unix_ms: Option<u64>,
     pass_start: Instant,
     /// How often an interpreter has returned this pass's scripts before it had run them all.
@@ -450,6 +454,8 @@ impl Txn {
 
     fn round(&mut self, cx: &mut Context<'_>, mode: Mode, mut wants: Wants) -> Round {
         self.rounds += 1;
+        self.attempt.began.get_or_insert(cx.now);
+        wants.is_timed = cx.backend.level.read().has(Feature::ExactDeadlines);
         wants.is_look |= self.inputs.uses.is_recording();
         if self.may_follow(cx) {
             wants.for_each_selection(|key, selection| cx.pipeline.widen(key, selection));
@@ -612,7 +618,9 @@ impl Txn {
         }
     }
 
-    fn on_started(&mut self, cx: &mut Context<'_>, round: Round) -> TxnResult {
+    fn on_started(&mut self, cx: &mut Context<'_>, mut round: Round) -> TxnResult {
+        self.inputs.unix_ms = None;
+        self.measure(cx.now, &mut round.seen);
         if matches!(self.units[0].kind, Kind::Watch) {
             let watch = |(key, seen): (&Bytes, Seen)| Watch {
                 key: Bytes::copy_from_slice(key),

@@ -33,7 +33,7 @@ use haystack_client_core::{Client, OpId};
 use haystack_commands::buffer::WriteBuffer;
 use haystack_instrument::mutated;
 use haystack_wire::ids::{SessionId, Version};
-use haystack_wire::message::data::UNCOMMITTED;
+use haystack_wire::message::data::{Moment, UNCOMMITTED};
 use haystack_wire::message::pipelining::{Predecessor, placeholder};
 use haystack_wire::message::rows::{Index, Select, Selection};
 
@@ -56,6 +56,16 @@ struct Commit {
     completes: Vec<Name>,
 }
 
+/// A commit that writes a key.
+#[derive(Debug)]
+struct Writer {
+    txn: u64,
+    /// The version of the key that it has read.
+    read: Option<Version>,
+    /// The time from which it measures the key's times to live.
+    moment: Option<Moment>,
+}
+
 /// Tells a transaction how one of its predecessors has ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct News {
@@ -69,8 +79,8 @@ pub(super) struct News {
 #[derive(Debug, Default)]
 pub(super) struct CommitPipeline {
     commits: IdMap<u64, Commit>,
-    /// For each key, the commits that write it, oldest first. Each has the version of the key that it has read.
-    writers: BTreeMap<Bytes, Vec<(u64, Option<Version>)>>,
+    /// For each key, the commits that write it, oldest first.
+    writers: BTreeMap<Bytes, Vec<Writer>>,
     completions: IdMap<Name, u64>,
     pub(super) news: VecDeque<News>,
 }
@@ -81,11 +91,13 @@ impl CommitPipeline {
         client: &Client,
         (txn, op): (u64, OpId),
         (buffer, completes): (WriteBuffer, Vec<Name>),
-        read: impl Fn(&Bytes) -> Option<Version>,
+        seen: &BTreeMap<Bytes, Seen>,
     ) {
         for key in buffer.written_keys() {
+            let seen = &seen[key];
             // The entry may outlive the request that has the key.
-            self.writers.entry(Bytes::copy_from_slice(key)).or_default().push((txn, read(key)));
+            let writers = self.writers.entry(Bytes::copy_from_slice(key)).or_default();
+            writers.push(Writer { txn, read: seen.version(), moment: seen.moment });
         }
         self.completions.extend(completes.iter().map(|name| (*name, txn)));
         self.commits.insert(
@@ -100,10 +112,10 @@ impl CommitPipeline {
         completes.iter().for_each(|name| _ = self.completions.swap_remove(name));
         for key in buffer.written_keys() {
             let Some(writers) = self.writers.get_mut(key) else { continue };
-            writers.retain(|(writer, _)| *writer != txn);
+            writers.retain(|writer| writer.txn != txn);
             // After a failure, no read has the version of the successors, so nothing more builds on them.
-            for (_, read) in writers.iter_mut().filter(|(_, read)| *read == Some(placeholder(txn))) {
-                *read = version.or(Some(UNCOMMITTED));
+            for writer in writers.iter_mut().filter(|writer| writer.read == Some(placeholder(txn))) {
+                writer.read = version.or(Some(UNCOMMITTED));
             }
             if writers.is_empty() {
                 self.writers.remove(key);
@@ -149,7 +161,7 @@ impl CommitPipeline {
     pub(super) fn widen(&self, key: &Bytes, Selection { select, ahead, .. }: &mut Selection) {
         let Some(writers) = self.writers.get(key) else { return };
         let churn = |index| {
-            let all = writers.iter().map(|(txn, _)| self.commits[txn].buffer.churn(key, index));
+            let all = writers.iter().map(|writer| self.commits[&writer.txn].buffer.churn(key, index));
             all.fold([0; 2], |[added, removed], it| [added + it[0], removed + it[1]])
         };
         match select {
@@ -162,7 +174,8 @@ impl CommitPipeline {
             }
             Select::Rank { index, .. } => *ahead = ahead.saturating_add(churn(*index)[1] as u32),
             Select::Preview => *ahead = ahead.saturating_add(churn(Index::Order)[1] as u32),
-            Select::Row { .. } | Select::Search { .. } | Select::Dates | Select::Fields => {}
+            Select::Row { .. } | Select::Search { .. } | Select::Dates | Select::Fields | Select::Time(_) => {
+            }
         }
     }
 
@@ -178,9 +191,9 @@ impl CommitPipeline {
         key: &Bytes,
         seen: &mut Seen,
     ) -> Option<u64> {
-        for (txn, read) in self.writers.get(key)? {
+        for Writer { txn, read, moment } in self.writers.get(key)? {
             if *read == seen.version() || mutated!(backend, PipeliningMixesVersions) {
-                seen.lay_over(*txn, &self.commits[txn].buffer, key);
+                seen.lay_over(*txn, &self.commits[txn].buffer, key, *moment);
             }
         }
         let writer = seen.writer?;

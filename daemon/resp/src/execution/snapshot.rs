@@ -14,7 +14,7 @@ use haystack_client_core::data::{Answer, Request};
 use haystack_commands::buffer::{Entry, Needs, Sparse, Stored, WriteBuffer};
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
-use haystack_wire::message::data::{Item, Observed, Response, Wanted};
+use haystack_wire::message::data::{Date, Expiry, Item, Moment, Observed, Response, TTL_MAX_MS, Wanted};
 use haystack_wire::message::fetch::{Hold, KeyRequest, Pinning, Selector};
 use haystack_wire::message::latch::HOLD_MAX_MS;
 use haystack_wire::message::patch::Parts;
@@ -43,6 +43,8 @@ pub(super) struct Seen {
     /// The optimistic transaction whose commit, which is still in flight, gives the key this state.
     pub(super) writer: Option<u64>,
     pub(super) at: LogIndex,
+    /// The time from which the times to live of the key and its fields are measured, if the leader has told it.
+    pub(super) moment: Option<Moment>,
     /// No log entry at or after this index had set the key when it was read.
     unset_from: LogIndex,
 }
@@ -74,8 +76,29 @@ impl Seen {
         self.version() == version && (version.is_some() || self.unset_from <= at)
     }
 
-    /// Moves on to the state that the commit of an optimistic transaction's write buffer gives the key.
-    pub(super) fn lay_over(&mut self, txn: u64, buffer: &WriteBuffer, key: &Bytes) {
+    /// Measures the times to live from another time on the partition's clock. They are rounded up, and may reach 0.
+    pub(super) fn measure_from(&mut self, time: u64) {
+        let Some(moment) = self.moment.as_mut().filter(|moment| moment.time != time) else { return };
+        let old = std::mem::replace(&mut moment.time, time);
+        let passed_ms = (time.cast_signed() - old.cast_signed()).div_euclid(1000);
+        moment.date = moment.date.and_then(|date| Date::new(date.get().saturating_add_signed(passed_ms)));
+        let left = |ms: u64| ms.saturating_add_signed(-passed_ms).min(TTL_MAX_MS);
+        if let Some(item) = &mut self.item {
+            item.ttl_ms = item.ttl_ms.map(left);
+        }
+        if let Some(stored) = self.collection.as_mut().filter(|stored| stored.has_deadlines()) {
+            Arc::make_mut(stored).map_expiries(|expiry| match expiry.new_ttl_ms() {
+                Some(ms) => Expiry::Since { time, ttl_ms: left(ms), date: expiry.date() },
+                None => expiry,
+            });
+        }
+    }
+
+    /// Moves on to the state that the commit of an optimistic transaction's write buffer gives the key. That transaction has
+    /// measured from `moment`.
+    pub(super) fn lay_over(&mut self, txn: u64, buffer: &WriteBuffer, key: &Bytes, moment: Option<Moment>) {
+        let own = self.moment;
+        moment.into_iter().for_each(|moment| self.measure_from(moment.time));
         let stored = self.collection.take().map(Arc::unwrap_or_clone);
         self.sparse = None;
         if let Some((entry, stored)) = buffer.lay_over(key, self.item.take().map(Entry::from), stored) {
@@ -85,6 +108,8 @@ impl Seen {
             self.unset_from = LogIndex(u64::MAX);
         }
         self.writer = Some(txn);
+        own.into_iter().for_each(|own| self.measure_from(own.time));
+        self.moment = own;
     }
 
     /// Learns that an optimistic transaction's commit has been applied with this version.
@@ -180,6 +205,10 @@ pub(super) struct Wants {
     pub(super) last: Option<Bytes>,
     /// Whether caches must not count the reads as uses.
     pub(super) is_look: bool,
+    /// Whether the leaders tell their [moments](Moment).
+    pub(super) is_timed: bool,
+    /// For each key, the time at which an earlier round has found fields that expire. Empty if no key has one.
+    due_at: Vec<Option<u64>>,
 }
 
 impl Wants {
@@ -198,6 +227,24 @@ impl Wants {
 
     pub(super) fn reserve_only(&mut self, is_needed: impl Fn(&Bytes) -> bool) {
         self.optional = self.keys.iter().map(|wanted| !is_needed(&wanted.key)).collect();
+    }
+
+    /// Spares hashes that were read before the removal of fields that have become due since.
+    pub(super) fn continue_from(&mut self, seen: &BTreeMap<Bytes, Seen>) {
+        let due_at = |wanted: &Wanted| {
+            let Seen { collection, moment, .. } = seen.get(&wanted.key)?;
+            // The moment lies at the end of the millisecond in which the leader read the hash.
+            collection.as_ref()?.has_deadlines().then_some(moment.as_ref()?.time.saturating_sub(1000))
+        };
+        if self.keys.iter().any(|wanted| due_at(wanted).is_some()) {
+            self.due_at = self.keys.iter().map(due_at).collect();
+        }
+    }
+
+    /// How many selectors a request for so many keys needs besides those of rows.
+    fn further_selectors(&self, keys: usize) -> usize {
+        // The last two are `Selector::Look`, and `Selector::Dates` or `Selector::Moment`.
+        self.pinnings.len().min(keys) + self.due_at.len().min(keys) + 2
     }
 
     pub(super) fn pin(&mut self, pinning: impl Fn(&Bytes) -> Option<Pinning>) {
@@ -290,9 +337,9 @@ impl Round {
             bytes += selection.encoded_len();
             bytes <= SELECTION_BYTES_MAX
         };
-        // Places remain for the pins, `Selector::Look` and `Selector::Dates`.
-        let pins = self.wants.pinnings.len().min(part.len());
-        all.take(SELECTIONS_MAX.saturating_sub(pins + 2)).take_while(fits).collect()
+        all.take(SELECTIONS_MAX.saturating_sub(self.wants.further_selectors(part.len())))
+            .take_while(fits)
+            .collect()
     }
 
     fn send(&mut self, backend: &mut Backend) {
@@ -329,10 +376,15 @@ impl Round {
                 (0..).zip(&part).filter_map(|(key, at)| Some(Selector::Pin(key, self.wants.pinnings[*at]?))),
             );
         }
+        if !self.wants.due_at.is_empty() {
+            let due_at =
+                (0..).zip(&part).filter_map(|(key, at)| Some(Selector::DueAt(key, self.wants.due_at[*at]?)));
+            selections.extend(due_at);
+        }
         if self.wants.is_look {
             selections.push(Selector::Look);
         }
-        selections.push(Selector::Dates);
+        selections.push(if self.wants.is_timed { Selector::Moment } else { Selector::Dates });
         let keys = part.iter().map(|at| self.wants.keys[*at].clone()).collect();
         let request = match mode {
             Mode::Confirmed => Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections }),
@@ -362,10 +414,13 @@ impl Round {
         self.in_flight -= 1;
         match outcome {
             Ok(Answer::Response(Response::Observed { at, keys })) => {
-                self.store(&positions, at, keys, Vec::new())?
+                self.store(&positions, (at, None), keys, Vec::new())?
             }
             Ok(Answer::Response(Response::Fetched { at, keys, excerpts })) => {
-                self.store(&positions, at, keys, excerpts)?
+                self.store(&positions, (at, None), keys, excerpts)?
+            }
+            Ok(Answer::Response(Response::Timed { moment, at, keys, excerpts })) => {
+                self.store(&positions, (at, Some(moment)), keys, excerpts)?
             }
             Ok(Answer::Response(Response::TooLarge)) => match &mut self.pages {
                 Some(pages) if positions.len() > 1 => {
@@ -385,7 +440,7 @@ impl Round {
     fn store(
         &mut self,
         positions: &[usize],
-        at: LogIndex,
+        (at, moment): (LogIndex, Option<Moment>),
         keys: Vec<Observed>,
         excerpts: Vec<Excerpt>,
     ) -> Result<(), Failure> {
@@ -393,7 +448,7 @@ impl Round {
             return Err(Failure::unexpected());
         }
         if self.pages.is_some() && self.continues_key(positions) {
-            self.add_rows(positions[0], keys, excerpts);
+            self.add_rows(positions[0], moment, keys, excerpts);
             return Ok(());
         }
         let bytes_before = self.bytes;
@@ -402,7 +457,7 @@ impl Round {
                 Observed::Present(item) => (item.version.index + 1, Some(item)),
                 Observed::Absent { unset_from } => (unset_from, None),
             };
-            self.seen[*position] = Seen { item, at, unset_from, ..Seen::default() };
+            self.seen[*position] = Seen { item, at, moment, unset_from, ..Seen::default() };
             self.bytes += self.seen[*position].bytes();
         }
         for excerpt in excerpts {

@@ -11,8 +11,8 @@ use haystack_wire::layout::size::Size;
 use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::client::{Decline, Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{
-    Action, Call, Change, Expiry, KEYS_MAX, KeyChange, OPERATIONS_MAX, Op, Remote, Response,
-    TRANSACTION_BYTES_MAX, Test, Transaction, Verdict, Wanted, parse_number,
+    Action, Call, Change, KEYS_MAX, KeyChange, OPERATIONS_MAX, Op, Remote, Response, TRANSACTION_BYTES_MAX,
+    Test, Transaction, Verdict, Wanted, parse_number,
 };
 use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::{RECEIPT_BYTES_MAX, Receipt};
@@ -21,6 +21,7 @@ use haystack_wire::slot::slot_of;
 
 use super::balance::Amount;
 use super::edits::move_sources;
+use super::times::{check_starts, start_of_change};
 use super::{Admitted, Admitter, Request, cached_len, check_len, record_bytes};
 use crate::fields::Fields;
 use crate::keyspace::{Remotes, local_keys, remotes};
@@ -109,6 +110,7 @@ impl Admitter<'_> {
             // A decided transaction must be applied, so no size or memory limit refuses it here.
             Call::Finish { updates, unchanged, .. } => {
                 self.keys.rows.owns_all(updates.iter().map(|update| &update.key).chain(&unchanged))?;
+                check_starts(updates.iter().filter_map(|update| start_of_change(&update.change)), pending)?;
                 rows = updates.iter().map(|update| update.change.edited_rows()).sum();
                 let padded = updates.iter().filter_map(|update| match &update.change {
                     Change::Patch(patch) => Some(patch.growth),
@@ -132,6 +134,7 @@ impl Admitter<'_> {
             // Only the leader proposes these. `EndSession`, for one, would drop decisions that are not delivered.
             Call::Tick { .. }
             | Call::SetOrigin { .. }
+            | Call::Resume { .. }
             | Call::EndSession { .. }
             | Call::TrimHistory
             | Call::ExpireFields(_)
@@ -235,6 +238,7 @@ impl Admitter<'_> {
         let remotes = remotes(remote);
         let slot =
             self.keys.rows.owns_all(local_keys(transaction, &remotes)).and(self.keys.rows.owned(primary))?;
+        self.check_times(transaction, &remotes, pending)?;
         let mut rows = 0;
         if transaction.ops().any(|op| op.action.is_partial()) {
             self.check_edits(transaction)?;
@@ -403,7 +407,7 @@ impl Admitter<'_> {
         match action {
             Action::Increment(_) if old.is_some() => 0,
             Action::Put { .. } if old.is_some_and(|old| is_number(old.value)) && is_number(value) => 0,
-            Action::Put { expiry: Expiry::After(_) | Expiry::At { .. }, .. } if old.is_none() => {
+            Action::Put { expiry, .. } if expiry.new_ttl_ms().is_some() && old.is_none() => {
                 record_bytes(key, value) + row_bytes(key)
             }
             _ => record_bytes(key, value).saturating_sub(old.map_or(0, |_| self.freed_by(key))),

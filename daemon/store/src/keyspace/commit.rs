@@ -4,13 +4,14 @@ use bytes::Bytes;
 use haystack_wire::codec::{Encode as _, encode_whole};
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{
-    Action, Change, Decision, Expiry, Failure, KeyChange, Locked, Op, OpResult, Remote,
+    Action, Change, Decision, Expiry, Failure, Item, KeyChange, Locked, Op, OpResult, Remote,
     TRANSACTION_BYTES_MAX, Transaction, Update, Verdict, evaluate,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Keyspace;
 use crate::collections::AT_ONCE_COLLECTIONS_MIN;
+use crate::leases;
 use crate::tree::COPIED_MAX;
 
 /// Expired keys that an entry frees for each deadline that it sets.
@@ -88,13 +89,22 @@ impl Keyspace {
     ) -> (Verdict, Vec<Planned<'t>>) {
         // The participants' locks keep the remote states current. Local keys need no lock, since this one entry both
         // reads and changes them.
+        let lock = transaction.lease().and_then(|(key, is_lock)| is_lock.then_some(key));
         let read = |key: &Bytes, needs_value| match remotes.get(key) {
             Some(locked) => (locked.item.clone(), None),
+            None if lock == Some(key) => self.lock_and_deadline(key, needs_value),
             None => self.item_and_deadline(key, needs_value, self.rows.clock),
         };
         evaluate(transaction, read, |key| {
             remotes.get(key).map_or_else(|| self.collections().is_collection(key), Locked::is_collection)
         })
+    }
+
+    /// A lock's key as its would-be holders find it.
+    #[cold]
+    fn lock_and_deadline(&self, key: &[u8], needs_value: bool) -> (Option<Item>, Option<u64>) {
+        let (item, deadline) = self.item_and_deadline(key, needs_value, self.rows.clock);
+        (item.or_else(|| self.leases().revoked(key)), deadline)
     }
 
     /// Evaluates a transaction, applies its local changes, and returns the encoded decision.
@@ -149,6 +159,11 @@ impl Keyspace {
             _ => &mut [],
         };
         self.apply_changes(&changes, unread);
+        if let (Some((key, is_lock)), Verdict::Then(_)) = (transaction.lease(), &decision.verdict)
+            && !remotes.contains_key(key)
+        {
+            leases::renew(&mut self.rows, key, is_lock);
+        }
         encode_whole(&decision)
     }
 

@@ -6,6 +6,7 @@ use haystack_wire::message::data::{Expiry, Feed, KEYS_MAX};
 
 use super::Keyspace;
 use crate::deadlines::{TIMER_HORIZON, set_expiry};
+use crate::leases;
 use crate::origin::Origin;
 use crate::tables::{Table, leading_number};
 use crate::tree::{COPIED_MAX, Key};
@@ -37,6 +38,7 @@ impl Keyspace {
                 || Table::TIMED.iter().any(|table| self.rows.table(*table).len() > 0)
                 || self.has_collections() && self.collections().garbage() > 0
                 || self.rows.table(Table::FieldSchedule).len() > 0
+                || self.leases().exist()
                 || self.is_flushing()
                 || self.rows.table(Table::Feeds).len() > 0
                 || self.rows.table(Table::Parts).len() > 0)
@@ -52,7 +54,7 @@ impl Keyspace {
         self.can_free_garbage() || self.rows.table(Table::LongPosts).len() > 0
     }
 
-    /// The earliest time at which garbage, an expired key or an outdated watch change can be freed, if within a year.
+    /// The earliest time at which garbage, an expired key or lease, or an outdated watch change can be freed, if within a year.
     pub fn next_due(&self) -> Option<u64> {
         if self.can_free_garbage() {
             return Some(self.rows.clock);
@@ -65,6 +67,7 @@ impl Keyspace {
             .chain(self.watches().history_deadlines().next())
             .chain(self.watches().feed_deadlines().next())
             .chain(self.watches().payload_deadline())
+            .chain(self.leases().ends().next())
             .min();
         due.filter(|due| *due <= self.rows.clock + TIMER_HORIZON)
     }
@@ -79,6 +82,7 @@ impl Keyspace {
         keys.chain(self.watches().history_deadlines().take_while(is_due))
             .chain(self.watches().feed_deadlines().take_while(is_due))
             .chain(self.watches().payload_deadline().filter(is_due))
+            .chain(self.leases().ends().take_while(is_due))
             .take(limit)
             .count()
     }
@@ -171,6 +175,9 @@ impl Keyspace {
             let long = Some(freed).filter(|len| *len > COPIED_MAX).unwrap_or(0);
             left -= 1;
             bytes = bytes + key.len() + long / VALUE_BYTES_PER_KEY_BYTE;
+        }
+        if self.leases().exist() {
+            left = leases::free_ended(&mut self.rows, left);
         }
         if left > 0 {
             self.recorder.drop_due_payloads(&mut self.rows);

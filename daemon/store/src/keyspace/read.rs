@@ -122,9 +122,9 @@ impl Keyspace {
         Observed::Absent { unset_from: self.rows.removals.bound(key).max(expired.unwrap_or_default()) }
     }
 
-    /// The date of a key's deadline, if it was given as one.
-    pub fn date(&self, key: &[u8]) -> Option<Date> {
-        self.deadlines().date(key)
+    /// A key's time to live, measured from `time`, and the date of its deadline if it was given as one.
+    pub fn remaining(&self, key: &[u8], time: u64) -> Option<(u64, Option<Date>)> {
+        self.deadlines().remaining(key, time)
     }
 
     fn ttl_ms(&self, deadline: Option<u64>, time: u64) -> Option<u64> {

@@ -17,6 +17,7 @@ use haystack_wire::slot::slot_of;
 use super::Store;
 use crate::deadlines::set_expiry;
 use crate::keyspace::{Remotes, local_keys, remotes};
+use crate::leases;
 use crate::replies::{Answer, CachedReply};
 use crate::sessions::{Window, updates_of, window};
 use crate::watches::Happened;
@@ -49,7 +50,10 @@ impl Store {
         let mut reader = shared.as_ref().map_or_else(|| Reader::new(body), Reader::shared);
         let call = Call::decode(&mut reader).ok().filter(|_| reader.remaining() == 0)?;
         // The clock advances only after decoding: a replica that halts at this entry must be left unchanged.
-        if let Call::SetOrigin { origin, outage } = call {
+        if let Call::SetOrigin { origin, outage } | Call::Resume { origin, outage } = call {
+            if matches!(call, Call::Resume { .. }) {
+                leases::resume(&mut self.keys.rows, time);
+            }
             self.keys.set_origin(time, origin, outage);
         }
         self.keys.advance_clock(time);
@@ -72,8 +76,8 @@ impl Store {
                 Ok(()) => self.keys.recorder.subscribe(&self.keys.rows, &pattern, from).into(),
                 Err(refusal) => self.keys.rows.refuse_slot(refusal),
             },
-            // The leader proposes the next six calls itself, so their outcome is unused.
-            Call::SetOrigin { .. } => Outcome::SessionExpired,
+            // The leader proposes the following calls itself, so their outcome is unused.
+            Call::SetOrigin { .. } | Call::Resume { .. } => Outcome::SessionExpired,
             Call::Evict(victims) => {
                 self.keys.evict(&victims);
                 Outcome::SessionExpired

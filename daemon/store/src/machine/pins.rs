@@ -1,5 +1,7 @@
 //! Pins the collections that a leader's clients read in many requests.
 
+use bytes::Bytes;
+use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Observed, Wanted};
 use haystack_wire::message::fetch::{Pinning, Selector};
 
@@ -14,12 +16,19 @@ impl Store {
             if let Pinning::AsOf(index) = pinning {
                 self.keys.rows.overlays.pins.renew(key, index);
             } else if let Some(collection) = self.collections().get(key).filter(|it| it.hidden.is_none())
+                // No entry can remove a field from a pinned version.
+                && !self.fields().is_any_due(key, time)
                 && let Observed::Present(item) = self.keys.observe(key, false, time)
             {
                 let bytes_max = self.keys.rows.pinned_bytes_max();
                 self.keys.rows.overlays.pins.add(key, item, collection, bytes_max);
             }
         }
+    }
+
+    /// Whether this version of a key is pinned.
+    pub fn is_pinned(&self, key: &Bytes, index: LogIndex) -> bool {
+        self.keys.rows.overlays.pins.has(key, index)
     }
 
     /// Ends the pins that are no longer read. Call this a few times a second.

@@ -9,7 +9,7 @@ use haystack_wire::message::snapshot::Part;
 use super::Store;
 use crate::frozen::{
     Chunk, ENCODED_OVERHEAD, FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, Frozen,
-    FrozenId, HAS_FIELD_SCHEDULE, HAS_ORIGIN,
+    FrozenId, HAS_FIELD_SCHEDULE, HAS_LEASES, HAS_ORIGIN,
 };
 use crate::limits::RECORD_OVERHEAD;
 use crate::tables::Table;
@@ -115,6 +115,7 @@ impl Store {
             FORMAT_FLUSHES
         } else if Table::LEVEL_5.iter().any(|table| rows.table(*table).len() > 0)
             || self.fields().is_any_scheduled()
+            || self.leases().exist()
         {
             FORMAT_LARGE
         } else if self.keys.has_collections() || rows.table(Table::Feeds).len() > 0 {
@@ -138,8 +139,11 @@ impl Store {
             tables += added.len();
         };
         let origin = if rows.origin.is_used() { HAS_ORIGIN } else { 0 };
-        let field_schedule = if self.fields().is_any_scheduled() { HAS_FIELD_SCHEDULE } else { 0 };
-        let mut header = vec![format | origin | field_schedule];
+        let leases = if self.leases().exist() { HAS_LEASES } else { 0 };
+        // Tables are numbered by their position, so a later one needs all earlier ones.
+        let field_schedule =
+            if self.fields().is_any_scheduled() || leases != 0 { HAS_FIELD_SCHEDULE } else { 0 };
+        let mut header = vec![format | origin | field_schedule | leases];
         rows.group.encode(&mut header);
         rows.first.encode(&mut header);
         rows.last.encode(&mut header);
@@ -160,6 +164,9 @@ impl Store {
         }
         if field_schedule != 0 {
             put_counts(&mut header, &[Table::FieldSchedule]);
+        }
+        if leases != 0 {
+            put_counts(&mut header, &[Table::Leases]);
         }
         rows.tombstones.encode(&mut header);
         Frozen::new(FrozenId { index, digest: self.digest() }, rows.group, header, tables)

@@ -2,6 +2,7 @@
 
 mod collections;
 mod feeds;
+mod leases;
 mod limits;
 mod outages;
 

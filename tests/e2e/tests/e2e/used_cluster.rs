@@ -27,8 +27,8 @@ struct Subject {
     contents: Vec<contents::Contents>,
     /// The deadlines that were set at the cluster's beginning.
     deadlines: Vec<deadlines::Deadline>,
-    /// The splits and restarts since then.
-    interruptions: i64,
+    /// The power cuts since then.
+    outages: i64,
 }
 
 impl Subject {
@@ -105,7 +105,7 @@ fn outcome<T>(check: impl FnOnce() -> T) -> Result<T, String> {
 #[test]
 #[ignore = "tests/run e2e: needs redis-server and Valkey 9"]
 fn used_cluster_behaves_like_a_new_one() {
-    use Expected::{KnownFault, Success};
+    use Expected::KnownFault;
 
     let used = life::used();
     let new = life::new_like(&used);
@@ -121,7 +121,6 @@ fn used_cluster_behaves_like_a_new_one() {
     both.check("new deadlines", deadlines::check_new);
     both.check("expiry", deadlines::check_expiry);
     both.check("old deadlines", deadlines::check_old);
-    both.expect("old deadlines like new ones", [KnownFault, Success], deadlines::check_old_like_new);
     both.check("log entries per pipeline", pipelines::count_entries);
     both.expect("pipelines under a watcher", [KnownFault; 2], pipelines::check_under_watcher);
     both.expect("pipelines after a watcher", [KnownFault; 2], pipelines::check_after_watcher);

@@ -128,6 +128,7 @@ impl GroupState {
             Query::Observe { .. }
             | Query::Wait { .. }
             | Query::AwaitRelease { .. }
+            | Query::AwaitTurn { .. }
             | Query::IdleTime(_)
             | Query::Count { .. }
             | Query::ListTyped { .. }

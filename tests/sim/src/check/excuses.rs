@@ -12,11 +12,12 @@ use crate::scenario::{MILLIS, SECONDS};
 /// How long a partition keeps changes, unless its history's byte limit is reached first.
 pub(crate) const HISTORY_AGE: u64 = 300 * SECONDS;
 
-// The delays of expiry in docs/concepts/consistency.md#expiry.
-const MARGIN_PPM: u64 = 500;
-const FAILOVER_DELAY: u64 = 100 * MILLIS;
-/// This includes the greatest skew of correct simulated clocks.
-const SPLIT_DELAY: u64 = 1_100 * MILLIS + 900 * MILLIS;
+/// How late a key may expire after changes of leaders (docs/concepts/consistency.md#expiry).
+pub(crate) const LATENESS_MAX: u64 = 250 * MILLIS;
+/// A deadline is rounded up to a millisecond, and counts from the end of one.
+const ROUNDING: u64 = 2 * MILLIS;
+/// How long after the end of a plan its new leaders may still be waiting for wall clocks.
+const SETTLING_TIME: u64 = 2 * SECONDS;
 
 /// The faults that were injected into the disk jobs of one process.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,13 +27,6 @@ pub(crate) struct DiskFaults {
     pub(crate) longest_job: u64,
 }
 
-/// A split or a move of replicas. Its time ends with `u64::MAX` while it is under way.
-#[derive(Clone, Debug)]
-struct Reconfiguration {
-    time: Range<u64>,
-    is_split: bool,
-}
-
 /// The default excuses everything, as a directed schedule needs, which injects its own faults and checks their effects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Excuses {
@@ -40,7 +34,10 @@ pub(crate) struct Excuses {
     pub(crate) healthy: Range<u64>,
     /// The largest injected drift of a monotonic clock.
     pub(crate) drift: Ppm,
-    reconfigurations: BTreeMap<PlanId, Reconfiguration>,
+    /// The time that a partition's clock may lose when its leader changes: that of two messages.
+    pub(crate) handover_loss: u64,
+    /// The times of splits and moves of replicas. Each ends with `u64::MAX` while it is under way.
+    reconfigurations: BTreeMap<PlanId, Range<u64>>,
 }
 
 const fn overlaps(one: &Range<u64>, other: &Range<u64>) -> bool {
@@ -52,18 +49,11 @@ impl Excuses {
     pub(crate) fn note_plan(&mut self, now: u64, news: &News) {
         match news {
             News::Opened(plan) if plan.purpose == Purpose::Repair => {}
-            News::Opened(plan) => self.begin_reconfiguration(plan.id, now, plan.purpose == Purpose::Split),
-            News::Done(plan) | News::Aborted(plan) => self.end_reconfiguration(plan.id, now),
+            News::Opened(plan) => _ = self.reconfigurations.insert(plan.id, now..u64::MAX),
+            News::Done(plan) | News::Aborted(plan) => {
+                self.reconfigurations.entry(plan.id).and_modify(|time| time.end = now + SETTLING_TIME);
+            }
         }
-    }
-
-    fn begin_reconfiguration(&mut self, id: PlanId, now: u64, is_split: bool) {
-        self.reconfigurations.insert(id, Reconfiguration { time: now..u64::MAX, is_split });
-    }
-
-    fn end_reconfiguration(&mut self, id: PlanId, now: u64) {
-        // The new leaders may still be waiting for wall clocks.
-        self.reconfigurations.entry(id).and_modify(|it| it.time.end = now + SPLIT_DELAY);
     }
 
     /// Whether an injected fault can have had an effect at any moment of this time.
@@ -72,7 +62,7 @@ impl Excuses {
     }
 
     pub(crate) fn has_reconfiguration(&self, time: &Range<u64>) -> bool {
-        self.reconfigurations.values().any(|it| overlaps(&it.time, time))
+        self.reconfigurations.values().any(|it| overlaps(it, time))
     }
 
     /// Whether a read that began at `life.end` must not find what got its time to live before `life.start`.
@@ -80,13 +70,10 @@ impl Excuses {
     /// Faults can cause any number of failovers and restarts, so only healthy time is sure to count.
     pub(crate) fn is_overdue(&self, life: &Range<u64>, ttl_ms: u64) -> bool {
         let counted = life.end.min(self.healthy.end).saturating_sub(life.start.max(self.healthy.start));
-        let margin = ttl_ms * MARGIN_PPM;
         let lost = counted.div_ceil(SECONDS) * u64::from(self.drift) * 1_000;
-        let reconfigurations = self.reconfigurations.values().filter(|it| overlaps(&it.time, life));
-        let pauses: u64 =
-            reconfigurations.map(|it| if it.is_split { SPLIT_DELAY } else { FAILOVER_DELAY }).sum();
-        // A leader may hand over its role at any time.
-        counted > ttl_ms * MILLIS + margin + lost + pauses + FAILOVER_DELAY
+        // A leader may also hand over its role at any time.
+        let handovers = 1 + self.reconfigurations.values().filter(|time| overlaps(time, life)).count() as u64;
+        counted > ttl_ms * MILLIS + ROUNDING + lost + (handovers * self.handover_loss).min(LATENESS_MAX)
     }
 }
 
@@ -110,13 +97,15 @@ mod tests {
 
     #[test]
     fn only_documented_delays_prolong_a_key() {
-        assert_eq!(longest_life(&Excuses::none()), 2_101);
-        assert_eq!(longest_life(&Excuses { drift: 10_000, ..Excuses::none() }), 2_131);
-        assert_eq!(longest_life(&Excuses { healthy: 15 * SECONDS..u64::MAX, ..Excuses::none() }), 7_101);
-        for (start, is_split, expected) in [(11, true, 4_101), (11, false, 2_201), (1, true, 2_101)] {
-            let mut excuses = Excuses::none();
-            excuses.begin_reconfiguration(PlanId(1), start * SECONDS, is_split);
-            excuses.end_reconfiguration(PlanId(1), (start + 1) * SECONDS);
+        let none = || Excuses { handover_loss: 10 * MILLIS, ..Excuses::none() };
+        assert_eq!(longest_life(&none()), 2_012);
+        assert_eq!(longest_life(&Excuses { drift: 10_000, ..none() }), 2_042);
+        assert_eq!(longest_life(&Excuses { healthy: 15 * SECONDS..u64::MAX, ..none() }), 7_012);
+        for (start, count, expected) in [(11, 1, 2_022), (11, 100, 2_252), (1, 1, 2_012)] {
+            let mut excuses = none();
+            excuses
+                .reconfigurations
+                .extend((0..count).map(|id| (PlanId(id), start * SECONDS..(start + 1) * SECONDS)));
             assert_eq!(longest_life(&excuses), expected);
         }
     }

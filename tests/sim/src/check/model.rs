@@ -6,6 +6,7 @@ pub(crate) mod collections;
 mod fields;
 mod flush;
 pub(crate) mod large;
+mod leases;
 pub(crate) mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,13 +20,24 @@ use haystack_wire::message::client::{
     Command, Effect, Expect, Outcome, Refusal, SESSION_WINDOW, Versioned, Write,
 };
 use haystack_wire::message::data::{
-    Change, EventKind, Expiry, Kind, Remote, Transaction, TransactionId, Verdict, unstamp,
+    Call, Change, EventKind, Expiry, Kind, Remote, Transaction, TransactionId, Verdict, unstamp,
 };
 use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::{Number, Receipt};
 use haystack_wire::message::large::LargeCall;
 use haystack_wire::slot::slot_of;
 use haystack_wire::unlisted_variant;
+
+/// The deadline that an entry with this time stamp sets.
+fn deadline(expiry: Expiry, clock: u64) -> Option<u64> {
+    match expiry {
+        Expiry::Keep | Expiry::Never => None,
+        Expiry::After(ms) | Expiry::At { ttl_ms: ms, .. } => Some(clock + 1000 * ms),
+        Expiry::Since { time, ttl_ms, .. } => {
+            Some((time.min(clock + 1_000_000) + 1000 * ttl_ms).max(clock + 1))
+        }
+    }
+}
 
 #[derive(Debug, Default)]
 struct Session {
@@ -170,6 +182,7 @@ pub(crate) struct Model {
     /// The highest entry timestamp, in microseconds.
     clock: u64,
     deadlines: BTreeMap<Bytes, u64>,
+    leases: BTreeMap<Bytes, leases::Lease>,
     collections: BTreeMap<Bytes, collections::Collection>,
     /// Each locked key's transaction, and the entry that locked it.
     locks: BTreeMap<Bytes, (TransactionId, Version)>,
@@ -206,6 +219,7 @@ impl Model {
             keys: BTreeMap::new(),
             clock: 0,
             deadlines: BTreeMap::new(),
+            leases: BTreeMap::new(),
             collections: BTreeMap::new(),
             locks: BTreeMap::new(),
             flushed: BTreeSet::new(),
@@ -265,6 +279,7 @@ impl Model {
         half.keys.extend(past.map(|(key, past)| (key.clone(), past.clone())));
         half.clock = self.clock;
         half.deadlines = self.deadlines.extract_if(.., |key, _| slot_of(key) >= at).collect();
+        half.leases = self.leases.extract_if(.., |key, _| slot_of(key) >= at).collect();
         half.collections = self.collections.extract_if(.., |key, _| slot_of(key) >= at).collect();
         half.locks = self.locks.extract_if(.., |key, _| slot_of(key) >= at).collect();
         half.flushed = self.flushed.extract_if(.., |key| slot_of(key) >= at).collect();
@@ -316,6 +331,9 @@ impl Model {
         self.len += 1;
         let (time, body) = unstamp(entry).unwrap_or((0, entry));
         let body = entry.slice_ref(body);
+        if !self.leases.is_empty() && matches!(decode_whole(&body, "call"), Ok(Call::Resume { .. })) {
+            self.resume_leases(time);
+        }
         self.clock = self.clock.max(time);
         self.expire(index);
         if let Some(call) = LargeCall::of(&body) {

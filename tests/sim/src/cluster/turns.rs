@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::shared::LocalConfig;
 
@@ -16,6 +17,7 @@ use crate::operations::User;
 use crate::redis::Driver;
 use crate::scenario::MILLIS;
 use crate::scenario::faults::Fault;
+use crate::scenario::wall_clocks::START_MS;
 use crate::world::daemon::Daemon;
 use crate::world::host::{Process, Socket};
 use crate::world::{Event, TURN_DATAGRAMS, World, executors};
@@ -82,7 +84,8 @@ impl Cluster {
         if is_due || world.dice.chance(world.scenario.early_wakeups) {
             daemon.node.note_processor(daemon.processor);
             if let Some(clocks) = &world.scenario.wall_clocks {
-                daemon.node.note_wall_clock(local, clocks.unix_ms(at, now));
+                let began = Instant::from_nanos(local.as_nanos().saturating_sub(now % MILLIS));
+                daemon.node.note_wall_clock(began, clocks.unix_ms(at, now));
             }
             daemon.node.handle_timeout(local);
             if !is_due {
@@ -185,6 +188,8 @@ impl Cluster {
                 driver.threads.gateway(socket.0.into()).client().handle_datagram(local, from, bytes);
             }
         });
+        driver.threads.start_ms = world.scenario.wall_clocks.as_ref().map_or(0, |_| START_MS.unsigned_abs());
+        driver.pool.set_level(world.record.references.directory().mode().level);
         driver.pool.set_cache_rules(world.record.references.directory().shared().caches());
         if let Some(node) = world.id_at(at - world.gateway_hosts().start) {
             driver.threads.gateways().for_each(|gateway| gateway.set_node(node));

@@ -309,7 +309,7 @@ fn fewest_differences<'a>(file: &'a File, commits: &'a [Commit]) -> BTreeSet<&'a
                 (Some(saved), Some(item)) => {
                     saved.value == item.value
                         && saved.ttl_ms.is_some() == item.ttl_ms.is_some()
-                        && saved.ttl_ms <= item.ttl_ms
+                        && saved.ttl_ms <= item.ttl_ms.map(|ms| ms.max(1))
                 }
                 (saved, item) => saved.is_none() && item.is_none(),
             };

@@ -156,7 +156,7 @@ pub(super) fn check(calls: &[&Call], clocks: &Clocks, evictions: &[Eviction]) ->
         // it.
         let last = writes.iter().rposition(|(call, _)| call.has_applied()).unwrap_or(0);
         let may_be_due = |(call, expiry): &(&Call, Expiry)| match expiry {
-            Expiry::After(ttl_ms) | Expiry::At { ttl_ms, .. } => {
+            Expiry::After(ttl_ms) | Expiry::At { ttl_ms, .. } | Expiry::Since { ttl_ms, .. } => {
                 clocks.may_count(call.start, gone.end) >= ttl_ms * MILLIS
             }
             Expiry::Keep | Expiry::Never => false,

@@ -274,7 +274,7 @@ macro_rules! machines {
     )*};
 }
 
-machines!(data::Lister, data::Watcher, data::Lease);
+machines!(data::Lister, data::Watcher, data::Lease, data::Registration);
 
 /// Runs a [`Machine`].
 pub(crate) struct Driver<M> {

@@ -1,5 +1,6 @@
 //! The named-lock workload. It checks that no two clients hold a lock at the same time, that fencing tokens increase,
-//! and that the fenced writes of different holders do not interleave.
+//! and that the fenced writes of different holders do not interleave, even if a lock's key is deleted. In a healthy cluster,
+//! waiters must get the lock in their order of arrival.
 
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use super::Clocks;
 use super::Workload::Locks;
 use super::calls::{self, Outcome, condition, op};
 use super::io::{Driver, Io};
+use crate::check::excuses::Excuses;
 use crate::check::{Check, ensure};
 use crate::scenario::{MILLIS, SECONDS};
 
@@ -23,6 +25,8 @@ pub(crate) struct Tenure {
     lock: u64,
     token: u64,
     ttl: u64,
+    /// When the client began to wait.
+    asked: u64,
     from: u64,
     until: u64,
     /// The positions of this holder's writes among all writes that the lock protects.
@@ -54,14 +58,24 @@ pub(super) async fn work(mut io: Io) -> Check {
             Lease::new(name.clone(), owner.clone(), Duration::from_nanos(ttl), io.dice.chance(900_000));
         let mut driver = Driver::new(lease.expect("the time to live is valid"));
 
-        let gives_up = io.now() + io.dice.magnitude(50 * MILLIS, 8 * SECONDS);
+        let asked = io.now();
+        let gives_up = asked + io.dice.magnitude(50 * MILLIS, 8 * SECONDS);
         while driver.machine.state(io.local()) == LeaseState::Acquiring && io.now() < gives_up {
             driver.step(&mut io, gives_up).await;
         }
         if let LeaseState::Held { fencing_token: token, .. } = driver.machine.state(io.local()) {
             let from = io.now();
             let writes = Vec::new();
-            io.observed().tenures.push(Tenure { lock, token, ttl, from, until: from, writes, refused: None });
+            io.observed().tenures.push(Tenure {
+                lock,
+                token,
+                ttl,
+                asked,
+                from,
+                until: from,
+                writes,
+                refused: None,
+            });
             hold(&mut io, &mut driver, fenced_write(lock, &name, &owner, token), ttl).await?;
             if io.dice.chance(150_000) {
                 io.count("locks_abandoned");
@@ -75,6 +89,19 @@ pub(super) async fn work(mut io: Io) -> Check {
         driver.machine.release();
         while driver.machine.state(io.local()) == LeaseState::Releasing {
             driver.step(&mut io, u64::MAX).await;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the key of the last lock now and then. Its holder does not test that key before it writes.
+pub(super) async fn delete(mut io: Io) -> Check {
+    let name = format!("{PREFIX}{}", LOCKS - 1).into();
+    while io.think().await && io.observed().has_leases {
+        let pause = io.dice.wait(2 * SECONDS).min(3 * SECONDS);
+        io.sleep(pause).await;
+        if io.run(Locks, calls::all([op(&name, Action::Delete)])).await?.then().is_some() {
+            io.count("locks_deleted");
         }
     }
     Ok(())
@@ -138,6 +165,22 @@ pub(super) fn check(tenures: &[Tenure], clocks: &Clocks) -> Check {
                 last_write = *write;
             }
         }
+    }
+    Ok(())
+}
+
+/// Checks that no client has passed one that was already waiting. A new leader knows only the waiters that have returned.
+pub(super) fn check_order(tenures: &[Tenure], excuses: &Excuses) -> Check {
+    // A waiter has its place after a few round trips and a commit.
+    let margin = 100 * MILLIS + 8 * excuses.handover_loss;
+    for waiter in tenures {
+        let wait = waiter.asked..waiter.from;
+        let has_passed = |it: &&Tenure| {
+            it.lock == waiter.lock && it.asked > waiter.asked + margin && it.token < waiter.token
+        };
+        let is_excused = excuses.has_fault(&wait) || excuses.has_reconfiguration(&wait);
+        let passer = tenures.iter().find(has_passed).filter(|_| !is_excused);
+        ensure!(passer.is_none(), Lock, "{passer:?} has passed {waiter:?}");
     }
     Ok(())
 }

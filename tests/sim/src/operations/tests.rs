@@ -72,8 +72,8 @@ fn checker_rejects_a_key_that_outlives_its_last_time_to_live() {
     let write = |ms| Call { transaction: expiry::create(&"x".into(), 1_000), ..call(at(ms), &["x+0"]) };
     let read = |ms| call(at(ms), &["x=0"]);
     let allows = |calls: &[&Call]| expiry::check_lateness(calls, &Excuses::none()).is_ok();
-    assert!(allows(&[&write(0), &read(1_100)]));
-    assert!(!allows(&[&write(0), &read(1_200)]));
+    assert!(allows(&[&write(0), &read(1_002)]));
+    assert!(!allows(&[&write(0), &read(1_003)]));
     assert!(allows(&[&write(0), &write(900), &read(1_200)]));
     let unknown = Call { end: u64::MAX, outcome: Outcome::Unknown, ..write(900) };
     assert!(allows(&[&write(0), &unknown, &read(9_000)]));

@@ -7,19 +7,21 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use haystack_client::core::data::Standing;
 use haystack_core::group::Group;
 use haystack_kit::Dice;
+use haystack_wire::level::Feature;
 
 use super::restore_power;
 use super::workloads::{are_users_idle, check_operations, user_at};
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
-use crate::operations::expiry;
 use crate::operations::io::Io;
+use crate::operations::{expiry, registrations};
 use crate::quorum::{are_all_live, has_leaders};
 use crate::redis::Health;
 use crate::scenario::operations::Workload;
-use crate::scenario::wall_clocks::{START_MS, draw_error};
+use crate::scenario::wall_clocks::{START_MS, WallClocks, draw_error};
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
 
@@ -37,8 +39,15 @@ const AWAITED_WITHIN: u64 = 500 * MILLIS;
 const FOLLOWED_WITHIN: u64 = 6 * SECONDS;
 /// The longest suspension that a new leader must allow for even if no follower has noticed it.
 const UNNOTICED_SUSPENSION_MAX: u64 = 900 * MILLIS;
+/// A clock that is behind by this much more than an outage lasts shows a date well before the last logged one.
+const PROVABLE_ERROR_MIN: u64 = 20 * SECONDS;
 /// The time for the daemons to exchange their wall clocks, and for the leaders to log their origins.
 pub(crate) const CLOCKS_KNOWN_WITHIN: u64 = SECONDS;
+
+/// How late a key may expire after an outage, if the clocks are exact (docs/concepts/consistency.md#expiry).
+const OUTAGE_LATENESS_MAX: u64 = 1_500 * MILLIS;
+/// The time to live of a service's key. It is shorter than an outage, and suffices for a client to find the new leader.
+const SERVICE_TTL: u64 = 3_900 * MILLIS;
 
 /// The order in which the hosts start after an outage.
 #[derive(Clone, Copy, Debug, Default)]
@@ -72,14 +81,27 @@ pub(crate) struct Outage {
     pub(crate) startup: Startup,
     /// How late keys may expire. `None` if the wall clocks cannot show the outage.
     pub(crate) delay_max: Option<u64>,
+    /// Whether a service registers before the outage, and must outlast it.
+    pub(crate) has_service: bool,
 }
 
 impl Outage {
     /// Writes keys, lets the outage happen, and checks the reads of each key.
     pub(crate) fn play(&self, sim: &mut Cluster) -> Check {
+        let service = self.has_service.then(|| register(sim));
         let keys = write_keys(sim, self.length)?;
+        // A slow cluster may have let the key expire before the outage.
+        let service =
+            service.and_then(|it| it.take()).filter(|(_, sent)| sim.world.now() < sent + SERVICE_TTL / 2);
         self.happen(sim)?;
         let restarted = sim.world.now();
+        if let Some((key, _)) = service {
+            user_at(sim, sim.world.auditor()).spawn(false, move |mut io| async move {
+                let outcome = io.retry(Workload::Locks, expiry::read(&key)).await?;
+                ensure!(outcome.items().flatten().count() > 0, Expiry, "the outage has unregistered {key:?}");
+                Ok(())
+            });
+        }
         for (key, due) in keys {
             let is_overdue = self.delay_max.is_some_and(|delay| due + delay <= restarted);
             user_at(sim, sim.world.auditor()).spawn(false, move |mut io| async move {
@@ -140,6 +162,7 @@ impl Outage {
         let (startup, error) = match dice.below(8) {
             0 => (Startup::Together, error),
             1 => (Startup::Straggler(any), error),
+            5 => (Startup::Straggler(fellow), -error.abs()),
             2 => (Startup::Forerunner(any), error),
             3 | 4 => (Startup::Forerunner(suspect), error.abs()),
             _ => (Startup::Awaited(fellow), -error.abs()),
@@ -148,8 +171,9 @@ impl Outage {
         let is_behind = errors.iter().any(|(_, error)| *error < 0);
         let scenario = &world.scenario;
         let is_measurable = if has_minorities(world) {
-            // Without the straggler, the clock that is behind may be needed for a majority.
+            // Without the straggler, a clock that is behind is needed for a majority, unless it shows a date before the outage.
             !(is_behind && matches!(startup, Startup::Straggler(_)))
+                || error.unsigned_abs() * MILLIS > length + PROVABLE_ERROR_MIN
         } else {
             // A smaller group needs all of its clocks, also for its origin, and that of a peer.
             let mut earlier = scenario.wall_clocks.iter().flat_map(|clocks| &clocks.wrong);
@@ -161,13 +185,29 @@ impl Outage {
             };
             !is_behind && !was_ahead && !starts_alone
         };
-        // A second each is allowed for skew and for a pause. The rest covers its slack, the probes' transit, and slow monotonic clocks.
-        let delay_max = 3_200 * MILLIS + transit_time(world) + length / 1_000_000 * u64::from(scenario.drift);
-        Self { length, errors, startup, delay_max: is_measurable.then_some(delay_max) }
+        let skew_ms = scenario.wall_clocks.as_ref().map_or(0, WallClocks::skew_ms);
+        let drift = length / 1_000_000 * u64::from(scenario.drift);
+        let delay_max = OUTAGE_LATENESS_MAX + skew_ms * MILLIS + transit_time(world) + drift;
+        let has_service = scenario.starts_with(Feature::Leases) && scenario.caches.is_empty();
+        Self { length, errors, startup, delay_max: is_measurable.then_some(delay_max), has_service }
     }
 }
 
-async fn exists(io: &mut Io, key: &Bytes) -> Result<bool, Violation> {
+/// Starts to register a key. The result gets the key, and the time of its request, once that has succeeded.
+fn register(sim: &mut Cluster) -> Rc<RefCell<Option<(Bytes, u64)>>> {
+    let service = Rc::new(RefCell::new(None));
+    let result = Rc::clone(&service);
+    user_at(sim, sim.world.auditor()).spawn(false, move |mut io| async move {
+        let key = registrations::key(u64::MAX - io.unique());
+        let sent = io.now();
+        let driver = registrations::start(&mut io, &key, SERVICE_TTL).await;
+        result.replace((*driver.machine.standing() == Standing::Registered).then_some((key, sent)));
+        Ok(())
+    });
+    service
+}
+
+pub(super) async fn exists(io: &mut Io, key: &Bytes) -> Result<bool, Violation> {
     Ok(io.retry(Workload::Expiry, expiry::read(key)).await?.items().flatten().count() > 0)
 }
 
@@ -180,7 +220,7 @@ fn running_hosts(world: &World) -> Vec<usize> {
     world.nodes().map(|(at, _)| at).collect()
 }
 
-fn partition_leaders(world: &World) -> Vec<usize> {
+pub(super) fn partition_leaders(world: &World) -> Vec<usize> {
     let leads = |group: &Group| group.leads() && group.store().is_some();
     world.nodes().filter(|(_, node)| node.groups().any(leads)).map(|(at, _)| at).collect()
 }
@@ -193,7 +233,7 @@ fn fellow_replicas(world: &World, host: usize) -> Vec<usize> {
 }
 
 /// Whether one host is a minority in every group.
-fn has_minorities(world: &World) -> bool {
+pub(super) fn has_minorities(world: &World) -> bool {
     world.nodes().flat_map(|(_, node)| node.groups()).all(|group| group.replicas().len() >= 3)
 }
 
@@ -253,6 +293,7 @@ pub(crate) fn run_outages(sim: &mut Cluster) -> Check {
     sim.world.record.excuses.healthy.end = sim.world.now();
     sim.world.record.redis.borrow_mut().health = Health::default();
     let mut dice = sim.world.dice.fork();
+    super::handovers::play(sim, &mut dice)?;
     // All hosts may boot in 1970 once. Neither that outage nor the next can then be measured.
     let is_unset_once = dice.chance(200_000);
     for number in 0..OUTAGES {

@@ -37,7 +37,7 @@ impl State {
             Self::Absent => (value, ttl_ms) == (0, NO_FIELD),
             Self::Lasting(own) => (value, ttl_ms) == (own, NO_DEADLINE),
             Self::Expiring(own, given) => {
-                value == own && (1..=given).contains(&ttl_ms) || Self::Absent.allows(value, ttl_ms)
+                value == own && (0..=given).contains(&ttl_ms) || Self::Absent.allows(value, ttl_ms)
             }
         }
     }
@@ -132,7 +132,7 @@ async fn step(io: &mut Connection, prefix: &str, field: &mut Field) -> Result<bo
             Expiry,
             "{lines:?} found {value} with {ttl_ms} ms after {state:?}"
         );
-        if let (State::Expiring(_, given), 1..) = (found, ttl_ms) {
+        if let (State::Expiring(_, given), 0..) = (found, ttl_ms) {
             let life = field.renewed_at..start;
             io.ledger().sightings.push(Sighting {
                 field: format!("{key} {name}"),

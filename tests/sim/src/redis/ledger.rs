@@ -17,6 +17,8 @@ use crate::check::model::{Commit, Eviction};
 use crate::check::references::ReferenceLogs;
 use crate::check::{Check, ensure, mirrors};
 use crate::coverage::Coverage;
+use crate::operations::Clocks;
+use crate::scenario::Scenario;
 use crate::scenario::gateways::POLICY_DATABASE;
 
 /// The number of writes per counter or string. Each write increments its own two-bit field of a counter or appends its
@@ -76,6 +78,7 @@ pub(crate) struct Ledger {
     pub(super) scans: Vec<Scan>,
     pub(super) watchers: Vec<changes::Watcher>,
     pub(super) sightings: Vec<Sighting>,
+    pub(super) lives: Vec<super::deadlines::Life>,
     pub(crate) health: Health,
     /// The keys that clients cache.
     pub(super) cached: Vec<caches::Key>,
@@ -207,7 +210,8 @@ impl Ledger {
         mirrors::check(self.watchers.iter().map(|watcher| &watcher.mirror), references, excuses)
     }
 
-    pub(crate) fn check_fields(&self, excuses: &Excuses) -> Check {
+    pub(crate) fn check_expiry(&self, scenario: &Scenario, clocks: &Clocks, excuses: &Excuses) -> Check {
+        self.lives.iter().try_for_each(|life| life.check(scenario, clocks, excuses))?;
         self.sightings.iter().try_for_each(|sighting| sighting.check(excuses))
     }
 

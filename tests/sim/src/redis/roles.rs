@@ -4,8 +4,8 @@ use std::pin::Pin;
 
 use super::connection::Connection;
 use super::{
-    Gateways, caches, changes, dependencies, fields, flushes, functions, groups, listings, lock_flushes,
-    messages, models, notifications, policies, queues, wakeups, workloads,
+    Gateways, caches, changes, deadlines, dependencies, fields, flushes, functions, groups, listings,
+    lock_flushes, messages, models, notifications, policies, queues, wakeups, workloads,
 };
 use crate::check::Check;
 use crate::scenario::gateways::Workload;
@@ -46,7 +46,9 @@ pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<>
         Workload::Messages => roles![messages::subscribe, messages::publish],
         Workload::Caches => roles![caches::read, caches::write],
         Workload::Listings => roles![listings::list, listings::write, listings::list],
-        Workload::Fields => roles![fields::work].repeat(connections.div_ceil(2)),
+        Workload::Fields => {
+            [roles![fields::work].repeat(connections.div_ceil(2)), roles![deadlines::work].to_vec()].concat()
+        }
     });
     workloads
         .chain(roles![notifications::listen].repeat(settings.notifies.into()))

@@ -34,8 +34,8 @@ mod tests {
     #[test]
     fn a_field_that_outlives_its_deadline_needs_a_fault() {
         let seen_after = |ms| Sighting { field: "h f".to_owned(), life: 0..ms * MILLIS, ttl_ms: 1_000 };
-        assert!(seen_after(1_100).check(&Excuses::none()).is_ok());
-        assert!(seen_after(1_200).check(&Excuses::none()).is_err());
-        assert!(seen_after(1_200).check(&Excuses::default()).is_ok());
+        assert!(seen_after(1_002).check(&Excuses::none()).is_ok());
+        assert!(seen_after(1_003).check(&Excuses::none()).is_err());
+        assert!(seen_after(1_003).check(&Excuses::default()).is_ok());
     }
 }

@@ -43,6 +43,8 @@ pub(crate) struct Threads {
     returned: u64,
     /// The number of timeouts that had been extended at the last look.
     extensions: u64,
+    /// The date at which the run began.
+    pub(crate) start_ms: u64,
 }
 
 impl Threads {
@@ -54,7 +56,7 @@ impl Threads {
             stalled_until: 0,
         };
         let all = gateways.into_iter().map(thread).collect();
-        Self { all, long_step: None, stall: settings.thread_stall, returned: 0, extensions: 0 }
+        Self { all, long_step: None, stall: settings.thread_stall, returned: 0, extensions: 0, start_ms: 0 }
     }
 
     /// The number of threads that serve connections, which is also the index of the bulk lane.
@@ -173,7 +175,7 @@ impl Threads {
             if index == lane {
                 interpreters.report((now, local), gateway, dice, has_faults);
             }
-            gateway.run(local, now / MILLIS);
+            gateway.run(local, self.start_ms + now / MILLIS);
             interpreters.run((now, local), gateway, dice, has_faults);
         }
         if let Some(LongStep::Next(nanos)) = self.long_step {

@@ -38,6 +38,11 @@ impl WallClocks {
         Self { skews_ms, wrong: wrong.into_iter().collect(), has_outages }
     }
 
+    /// By how many milliseconds the correct clocks differ at most.
+    pub(crate) fn skew_ms(&self) -> u64 {
+        self.skews_ms.iter().max().map_or(0, |ms| ms.unsigned_abs())
+    }
+
     /// A host's wall clock at the virtual time `now`.
     pub(crate) fn unix_ms(&self, host: usize, now: u64) -> u64 {
         let errors = self.wrong.iter().find(|(at, _)| *at == host).map(|(_, errors)| errors);

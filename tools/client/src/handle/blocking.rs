@@ -226,7 +226,7 @@ impl BlockingLockGuard {
     }
 }
 
-fn block_on<T>(future: impl Future<Output = T>) -> T {
+pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
     block_for(Duration::MAX, future).expect("the timeout is unlimited")
 }
 

@@ -99,7 +99,7 @@ impl LockGuard {
     }
 
     /// Completes when the lock is lost. If renewals fail, this happens shortly before the lock expires. If another
-    /// client changes or deletes the key, it happens at the next renewal.
+    /// client changes or deletes the key, it happens at the next renewal, and the lock stays exclusive until then.
     pub async fn lost(&self) {
         let lost = self.task.until(|state| match state.machine.state(event_loop::now()) {
             LeaseState::Held { .. } => None,
@@ -132,7 +132,7 @@ impl Client {
     /// Acquires the lock `name`, which is a key with a time to live that no cache rule evicts. It needs the rights to read
     /// and to write.
     ///
-    /// A release wakes one waiter, in no guaranteed order. Locks are not reentrant. Dropping the future cancels the
+    /// Waiters get the lock in their order of arrival. Locks are not reentrant. Dropping the future cancels the
     /// wait, and releases the lock if it was just acquired.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use haystack_client_core::Error;
 use haystack_wire::Instant;
 use haystack_wire::message::directory::PartitionMap;
 
-use crate::core::data::{Answer, Lease, LeaseState, Lister, Request, Tag};
+use crate::core::data::{Answer, Lease, LeaseState, Lister, Registration, Request, Tag};
 
 /// The common interface of the state machines in [`crate::core::data`].
 pub(super) trait Machine: Send + 'static {
@@ -40,6 +40,10 @@ macro_rules! delegate {
 }
 
 impl Machine for Lister {
+    delegate!();
+}
+
+impl Machine for Registration {
     delegate!();
 }
 

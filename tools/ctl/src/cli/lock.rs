@@ -20,6 +20,9 @@ LOSS OF THE LOCK:
     or killed. It cannot kill the processes of other users, as under sudo. If the supervisor is killed too, Linux
     kills the command but not its children, and other systems kill neither
 
+BREAKING A LOCK:
+    Delete its key. The holder stops at its next renewal, and the lock is free once it would have expired
+
 SIGNALS:
     The command shares the terminal. SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are passed on to it
 
@@ -50,7 +53,7 @@ pub(crate) struct Lock {
     /// [default: pid PID on HOST]
     #[structopt(long, value_name = "TEXT")]
     pub(crate) label: Option<String>,
-    /// Exit 1 if the lock is held [default: wait for it, for at most --timeout if that is given]
+    /// Exit 1 if the lock is held [default: wait in order of arrival, for at most --timeout if that is given]
     #[structopt(long)]
     pub(crate) no_wait: bool,
     /// Exit with N instead of 1 if the lock is held, to tell that from a failure of the command [default: 1]

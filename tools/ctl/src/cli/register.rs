@@ -9,13 +9,14 @@ use super::Db;
 use super::lock::renewed_ttl;
 
 const HELP: &str = "THE KEY:
-    It is written before the command starts, whatever it held, and deleted when the command ends. After each third of
-    --ttl, it is renewed, which watchers do not see, or recreated if it is absent. If another client has written it,
-    as a successor does, it is neither renewed nor deleted
+    It is written before the command starts, whatever it held, and deleted when the command ends, or on SIGTERM or
+    SIGINT. After each third of --ttl, it is renewed, which watchers do not see. If another client has written it, as
+    a successor does, it is neither renewed nor deleted. It is recreated as soon as it is absent
 
 OUTAGES:
     The command is never stopped. If the cluster cannot be reached, the command starts after --timeout (at most 10s),
-    and the key is written later. If haystackctl is killed, the command continues and the key expires
+    and the key is written later. After an outage, a key has the time to be renewed. If haystackctl is killed, the
+    command continues and the key expires
 
 SIGNALS:
     The command shares the terminal. SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are passed on to it

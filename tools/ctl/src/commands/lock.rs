@@ -121,6 +121,9 @@ fn release(guard: BlockingLockGuard, name: &str, ttl: Duration) {
 
 /// The label in a lock's value, without its random suffix.
 fn holder(owner: &[u8]) -> String {
+    if owner.is_empty() {
+        return "a client whose key was deleted, until its time to live ends".to_owned();
+    }
     output::quoted(&owner[..owner.iter().rposition(|byte| *byte == b' ').unwrap_or(owner.len())])
 }
 

@@ -3,17 +3,17 @@
 //! Unlike `lock`, it never stops the command, since an outage of the cluster must not end the services that register
 //! in it. It therefore needs no supervising process.
 
-mod registration;
-
 use std::ffi::OsString;
 use std::io;
 use std::process::Command;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use haystack_client::BlockingClient;
+use haystack_client::Registered;
+use haystack_client::core::data::Standing;
 use rustix::process::Pid;
+use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::child::{self, Caught, Relay};
 use crate::cli::Register;
@@ -21,10 +21,9 @@ use crate::clock::{pause, uptime};
 use crate::context::{Context, DEFAULT_TIMEOUT, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
-use registration::Registration;
 
-/// The longest time from the start of a failed refresh to the next one.
-const RETRY_PERIOD: Duration = Duration::from_millis(500);
+/// How often the registration's standing is reported, and a client is created if that has failed.
+const REVIEW_PERIOD: Duration = Duration::from_millis(250);
 
 /// Writes the key, runs the command, deletes the key, and exits this process with the command's status.
 ///
@@ -32,35 +31,34 @@ const RETRY_PERIOD: Duration = Duration::from_millis(500);
 /// If the options are invalid or the cluster refuses the key. The command has then not been started.
 pub(crate) fn register(asked: &Register, context: &Context) -> Result<Exit, Failure> {
     let name = output::quoted(asked.key.as_encoded_bytes());
-    let value = asked.value.as_encoded_bytes().to_vec();
     let mut keeper = Keeper {
-        registration: Registration::new(asked.db.key(&asked.key), value, asked.ttl),
+        key: asked.db.key(&asked.key).to_vec(),
+        value: asked.value.as_encoded_bytes().to_vec(),
+        ttl: asked.ttl,
         // A long timeout would hide an outage.
         context: Context { timeout: context.timeout.min(DEFAULT_TIMEOUT), ..context.clone() },
-        client: None,
+        registered: None,
         name: name.clone(),
-        period: asked.ttl / 3,
-        standing: Standing::Registered,
+        reported: Some(true),
     };
-    let start = uptime();
-    match keeper.refresh() {
+    match keeper.review(true) {
         Err(failure) if !matches!(failure.exit, Exit::Unreachable | Exit::Unknown) => return Err(failure),
         result => keeper.report(result),
     }
-    keeper.registration.end_takeover();
     let (stop, stopped) = sync_channel(0);
-    let keeping = thread::spawn(move || keeper.keep(start, &stopped));
-    let (status, was_interrupted) = run(&asked.command)
+    let keeping = thread::spawn(move || keeper.keep(&stopped));
+    let (status, was_interrupted) = run(&asked.command, stop)
         .unwrap_or_else(|error| (child::cannot_run(&asked.command[0], &error).into(), false));
-    drop(stop);
     if child::clean_up(asked.ttl, || keeping.join().unwrap_or(false)) != Some(true) {
         say(&format!("warning: the deletion of {name} was not confirmed, so it is left to expire"));
     }
     child::exit(status, was_interrupted)
 }
 
-/// Runs the command to its end. Returns its status, and whether Ctrl-C was pressed.
-fn run(words: &[OsString]) -> io::Result<(i32, bool)> {
+/// Runs the command to its end. Returns its status, and whether Ctrl-C was pressed. Closes `stop` as soon as the command is
+/// told to stop, since it may then close its port long before it ends.
+fn run(words: &[OsString], stop: SyncSender<()>) -> io::Result<(i32, bool)> {
+    let mut stop = Some(stop);
     let (mut signals, command) = Caught::around(|| Command::new(&words[0]).args(&words[1..]).spawn())?;
     let command = Pid::from_child(&command);
     let mut relay = Relay::start(command.as_raw_pid(), Duration::MAX);
@@ -77,81 +75,74 @@ fn run(words: &[OsString]) -> io::Result<(i32, bool)> {
             None => signals.wait(),
         };
         for (signal, is_from_terminal) in arrived {
+            stop.take_if(|_| matches!(signal, SIGINT | SIGTERM));
             relay.push(signal, is_from_terminal);
         }
         relay.forward(Duration::MAX);
     }
 }
 
-/// The result of the latest refresh.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Standing {
-    Registered,
-    Replaced,
-    Failing,
-}
-
-/// Drives a [`Registration`], and tells the user when its standing changes.
+/// Starts a registration, and tells the user when its standing changes.
 struct Keeper {
-    registration: Registration,
+    key: Vec<u8>,
+    value: Vec<u8>,
+    ttl: Duration,
     context: Context,
-    /// `None` until the cluster has first been reached.
-    client: Option<BlockingClient>,
+    /// `None` until a client could be created.
+    registered: Option<Registered>,
     /// The key, for messages.
     name: String,
-    period: Duration,
-    standing: Standing,
+    /// Whether the key was last reported as registered, or `None` after a failure.
+    reported: Option<bool>,
 }
 
 impl Keeper {
-    /// Refreshes the key until `stop` is closed, and then deletes it. Returns whether that was confirmed. `start` is the
-    /// [`uptime`] at which the latest refresh began.
-    fn keep(mut self, mut start: Duration, stop: &Receiver<()>) -> bool {
-        while stop.recv_timeout((start + self.interval()).saturating_sub(uptime()))
-            == Err(RecvTimeoutError::Timeout)
-        {
-            start = uptime();
-            let result = self.refresh();
+    /// Keeps the key until `stop` is closed, and then deletes it. Returns whether that was confirmed.
+    fn keep(mut self, stop: &Receiver<()>) -> bool {
+        while stop.recv_timeout(REVIEW_PERIOD) == Err(RecvTimeoutError::Timeout) {
+            let result = self.review(false);
             self.report(result);
         }
-        self.client.is_none_or(|client| self.registration.withdraw(&client).is_ok())
+        self.registered.is_none_or(Registered::withdraw)
     }
 
-    fn interval(&self) -> Duration {
-        if self.standing == Standing::Failing { self.period.min(RETRY_PERIOD) } else { self.period }
-    }
-
-    fn refresh(&mut self) -> Result<bool, Failure> {
-        let client = match &mut self.client {
-            Some(client) => client,
-            none => none.insert(self.context.client()?),
+    /// Whether the key is registered, as opposed to holding another client's write.
+    fn review(&mut self, is_first: bool) -> Result<bool, Failure> {
+        let registered = match &mut self.registered {
+            Some(registered) => registered,
+            none => none.insert(Registered::start(
+                &self.context.client()?,
+                &self.key,
+                &self.value,
+                self.ttl,
+                is_first,
+            )),
         };
-        // The registration resolves a write of unknown outcome itself, so the message must not ask the user to.
-        self.registration.refresh(client).map_err(|error| match error.ticket() {
-            Some(_) => {
-                Failure::new(Exit::Unreachable, "no leader answered in time; see `haystackctl status`")
+        match registered.standing() {
+            Standing::Registered => Ok(true),
+            Standing::Replaced => Ok(false),
+            Standing::Failing(error) if error.ticket().is_none() => {
+                Err(self.context.client_failure(&error.into(), false))
             }
-            None => self.context.client_failure(&error, false),
-        })
+            // The registration resolves a write of unknown outcome itself, so the message must not ask the user to.
+            _ => Err(Failure::new(Exit::Unreachable, "no leader answered in time; see `haystackctl status`")),
+        }
     }
 
     fn report(&mut self, result: Result<bool, Failure>) {
         let name = &self.name;
-        let (standing, message) = match result {
-            Ok(true) => (Standing::Registered, format!("{name} is registered")),
-            Ok(false) => (
-                Standing::Replaced,
+        let standing = result.as_ref().ok().copied();
+        if std::mem::replace(&mut self.reported, standing) == standing {
+            return;
+        }
+        say(&match result {
+            Ok(true) => format!("{name} is registered"),
+            Ok(false) => {
                 format!(
                     "warning: another client has written {name}; it is registered again once it is absent"
-                ),
-            ),
-            Err(failure) => (
-                Standing::Failing,
-                format!("warning: cannot register {name}; still trying: {}", failure.message),
-            ),
-        };
-        if std::mem::replace(&mut self.standing, standing) != standing {
-            say(&message);
-        }
+                )
+            }
+            Err(failure) => format!("warning: cannot register {name}; still trying: {}", failure.message),
+        });
     }
 }

@@ -2,21 +2,23 @@
 //!
 //! A transaction creates the key if it is absent, and the log index of that write is the fencing token. The holder renews
 //! the deadline on condition that the version is unchanged. It counts the time to live from when it *sent* the last
-//! successful renewal, so its own view of the lock ends first. Waiters queue at the leader, which wakes one of them at
-//! each release (daemon/core/src/group/lock_queues.rs).
+//! successful renewal, so its own view of the lock ends first. The store keeps others out until then, even if the key is
+//! deleted (daemon/store/src/leases.rs). Waiters queue at the leader, which wakes the first at each release
+//! (daemon/core/src/group/lock_queues.rs).
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::Version;
+use haystack_wire::message::client::{Decline, Refusal};
 use haystack_wire::message::data::{
     Action, Condition, Expiry, Item, Op, OpResult, Query, Response, Test, Transaction, Verdict,
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::time::earliest;
 
-use super::task::{RETRY_PAUSE, Tag, TaskError, is_transient};
+use super::task::{RETRY_PAUSE, Tag, TaskError, is_transient, is_unsupported, without_lease};
 use super::{Answer, Form, Invalid, Request};
 use crate::error::{Error, Ticket};
 
@@ -50,7 +52,7 @@ pub enum LeaseState {
     },
     /// Another owner holds the lock, and this lease was configured not to wait. This state is final.
     Taken {
-        /// The other owner.
+        /// The other owner. It is empty if the key was deleted, and its holder may not have noticed yet.
         owner: Bytes,
     },
     /// The lock was not renewed in time, or its key was changed. This lease does not acquire the lock again.
@@ -86,6 +88,12 @@ pub struct Lease {
     due: Option<Instant>,
     /// While this lease waits for another holder: when that holder's key expires unless it is renewed.
     occupied_until: Option<Instant>,
+    /// This lease's place among the waiters.
+    place: Option<u64>,
+    /// Whether the leader has declined the last acquisition of a lease that does not wait, for the sake of a waiter.
+    is_declined: bool,
+    /// Whether the next request repeats one that needs a higher feature level.
+    is_downgraded: bool,
     next_tag: Tag,
     last_error: Option<Error>,
 }
@@ -95,12 +103,17 @@ struct InFlight {
     tag: Tag,
     step: Step,
     sent: Instant,
+    is_downgraded: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Acquire,
     Await,
+    /// Reads the owner.
+    Inspect,
+    /// Gives up the place among the waiters.
+    Leave,
     Fence,
     Renew,
     Release,
@@ -136,6 +149,9 @@ impl Lease {
             in_flight: None,
             due: Some(Instant::ZERO),
             occupied_until: None,
+            place: None,
+            is_declined: false,
+            is_downgraded: false,
             next_tag: 0,
             last_error: None,
         })
@@ -171,8 +187,10 @@ impl Lease {
         }
         // Forget a wait or a renewal in flight, which is harmless if applied late. Wait for an acquisition, which could
         // otherwise create the key after the release.
-        self.in_flight = self.in_flight.filter(|request| !matches!(request.step, Step::Await | Step::Renew));
-        let is_clean = !self.may_own && self.in_flight.is_none();
+        self.in_flight = self
+            .in_flight
+            .filter(|request| !matches!(request.step, Step::Await | Step::Inspect | Step::Renew));
+        let is_clean = !self.may_own && self.in_flight.is_none() && self.place.is_none();
         self.enter(if is_clean { LeaseState::Released } else { LeaseState::Releasing });
         self.due = (!is_clean).then_some(Instant::ZERO);
     }
@@ -186,7 +204,8 @@ impl Lease {
         self.due.take_if(|due| *due <= now)?;
         let (step, request) = self.next_step(now);
         let tag = self.next_tag;
-        self.in_flight = Some(InFlight { tag, step, sent: now });
+        let is_downgraded = std::mem::take(&mut self.is_downgraded);
+        self.in_flight = Some(InFlight { tag, step, sent: now, is_downgraded });
         self.next_tag += 1;
         Some((tag, request))
     }
@@ -194,12 +213,41 @@ impl Lease {
     /// Handles the outcome of a request.
     pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
         self.check_validity(now);
-        let Some(InFlight { step, sent, .. }) = self.in_flight.take_if(|request| request.tag == tag) else {
+        let Some(InFlight { step, sent, is_downgraded, .. }) =
+            self.in_flight.take_if(|request| request.tag == tag)
+        else {
             return;
         };
         self.last_error = None;
         match (step, outcome) {
+            // If the request is lost, the place ends by itself.
+            (Step::Leave, _) => self.enter(LeaseState::Released),
+            (_, Err(error)) if is_unsupported(&error) && !is_downgraded => {
+                self.is_downgraded = true;
+                self.due = Some(now);
+            }
+            (Step::Acquire, Err(Error::Refused(Refusal::Declined(Decline::Contended)))) => {
+                if self.state == LeaseState::Releasing && !self.may_own {
+                    return self.end_without_lock(now);
+                }
+                self.is_declined = !self.waits;
+                self.occupied_until =
+                    (self.waits && self.state == LeaseState::Acquiring).then(|| now + WAIT_MAX);
+                self.due = Some(now);
+            }
             (_, Err(error)) => self.on_error(step, error, now),
+            (Step::Inspect, Ok(Answer::Executed { verdict: Verdict::Then(results), .. })) => {
+                self.is_declined = false;
+                match results.into_iter().next() {
+                    Some(OpResult::Got(Some(item))) => self.on_occupied(item, now),
+                    // The lock is changing hands, or its waiters are gone.
+                    _ => self.due = Some(now + RETRY_PAUSE),
+                }
+            }
+            (Step::Await, Ok(Answer::Response(Response::Queued(place)))) => {
+                self.place = Some(place);
+                self.due = Some(now);
+            }
             (Step::Fence, Ok(_)) => {
                 self.unknown = None;
                 self.due = Some(now);
@@ -266,9 +314,21 @@ impl Lease {
         if let Some(ticket) = &self.unknown {
             return (Step::Fence, Request::Resolve(ticket.clone(), Form::Transaction));
         }
+        let key = self.name.clone();
+        if self.state == LeaseState::Releasing && !self.may_own {
+            return (Step::Leave, Request::Query(Query::AwaitTurn { key, wait_ms: 0, place: self.place }));
+        }
+        if self.is_declined && self.state == LeaseState::Acquiring {
+            return (Step::Inspect, Transaction::single(key, Action::Get).into());
+        }
         if let Some(until) = self.occupied_until.filter(|until| now < *until) {
             let wait_ms = until.saturating_since(now).min(WAIT_MAX).as_nanos().div_ceil(1_000_000) as u32;
-            return (Step::Await, Request::Query(Query::AwaitRelease { key: self.name.clone(), wait_ms }));
+            let query = if self.is_downgraded {
+                Query::AwaitRelease { key, wait_ms }
+            } else {
+                Query::AwaitTurn { key, wait_ms, place: self.place }
+            };
+            return (Step::Await, Request::Query(query));
         }
         let expiry = Expiry::After(self.ttl.as_millis() as u64);
         let is_owner = Test::Value(self.owner.clone());
@@ -279,13 +339,12 @@ impl Lease {
             None => (Step::Acquire, vec![Test::Absent], Action::Put { value: self.owner.clone(), expiry }),
         };
         let mut transaction = Transaction::single(self.name.clone(), action);
-        transaction
-            .conditions
-            .extend(tests.into_iter().map(|test| Condition { key: self.name.clone(), test }));
+        let tests = [Test::Lock { place: self.place }].into_iter().chain(tests);
+        transaction.conditions.extend(tests.map(|test| Condition { key: key.clone(), test }));
         if step == Step::Acquire {
             transaction.otherwise.push(Op { key: self.name.clone(), action: Action::Get });
         }
-        (step, transaction.into())
+        (step, if self.is_downgraded { without_lease(transaction) } else { transaction }.into())
     }
 
     /// Handles a reply showing that this lease owns the key. `sent`, if known, is the send time of the request that set
@@ -293,6 +352,7 @@ impl Lease {
     fn on_owned(&mut self, version: Version, sent: Option<Instant>, now: Instant) {
         self.version = Some(version);
         self.may_own = true;
+        self.place = None;
         self.due = Some(now);
         let Some(sent) = sent.filter(|_| self.state != LeaseState::Releasing) else { return };
         let valid_until = sent + (self.ttl - self.ttl / 100 - MARGIN);
@@ -315,7 +375,7 @@ impl Lease {
             return self.on_owned(item.version, None, now);
         }
         match item.ttl_ms {
-            _ if self.state == LeaseState::Releasing => self.enter(LeaseState::Released),
+            _ if self.state == LeaseState::Releasing => self.end_without_lock(now),
             None => self.enter(LeaseState::Failed(TaskError::NotALock)),
             Some(_) if !self.waits => self.enter(LeaseState::Taken { owner: item.value }),
             Some(ms) => {
@@ -323,6 +383,12 @@ impl Lease {
                 self.due = Some(now);
             }
         }
+    }
+
+    /// Ends a release that has found the lock not to be this lease's.
+    fn end_without_lock(&mut self, now: Instant) {
+        self.may_own = false;
+        if self.place.is_some() { self.due = Some(now) } else { self.enter(LeaseState::Released) }
     }
 
     fn on_error(&mut self, step: Step, error: Error, now: Instant) {
@@ -339,7 +405,7 @@ impl Lease {
         let retries = match self.state {
             LeaseState::Held { .. } => true,
             LeaseState::Releasing if step == Step::Acquire && !self.may_own => {
-                return self.enter(LeaseState::Released);
+                return self.end_without_lock(now);
             }
             LeaseState::Releasing => step == Step::Acquire || error == Error::Busy,
             _ => is_transient(&error),

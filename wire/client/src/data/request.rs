@@ -213,6 +213,7 @@ impl Request {
             Self::Query(
                 Query::Watch { wait_ms, .. }
                 | Query::AwaitRelease { wait_ms, .. }
+                | Query::AwaitTurn { wait_ms, .. }
                 | Query::WatchWhole { wait_ms, .. }
                 | Query::Wait { wait_ms, .. },
             ) => Duration::from_millis(u64::from(*wait_ms)),
@@ -326,7 +327,7 @@ pub(crate) fn check_items(transaction: &Transaction, limits: &Limits) -> Result<
         if let Action::Put { value, .. } = &op.action {
             check_value(value)?;
         }
-        if let Some(ms) = op.action.expiry().and_then(Expiry::new_ttl_ms)
+        if let Some(ms) = op.action.expiry().filter(|it| it.start().is_none()).and_then(Expiry::new_ttl_ms)
             && !(1..=TTL_MAX_MS).contains(&ms)
         {
             return Err(Invalid::Ttl { ms, min_ms: 1 });

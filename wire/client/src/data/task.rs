@@ -7,6 +7,9 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::WATCHERS_MAX;
 use thiserror::Error;
 
+use haystack_wire::message::client::Refusal;
+use haystack_wire::message::data::{Test, Transaction};
+
 use crate::error::{Error, Usage};
 
 /// The pause after a transient error. The client has already retried until the request's deadline, or was busy.
@@ -62,6 +65,17 @@ impl TaskError {
 
 pub(super) fn mismatch() -> Error {
     Error::Protocol("the answer does not match the request".into())
+}
+
+/// Whether a request may have been refused because it needs a higher feature level than the cluster has.
+pub(super) const fn is_unsupported(error: &Error) -> bool {
+    matches!(error, Error::Refused(Refusal::Malformed))
+}
+
+/// A transaction for a cluster that is being upgraded, and has no leases yet.
+pub(super) fn without_lease(mut transaction: Transaction) -> Transaction {
+    transaction.conditions.retain(|condition| !matches!(condition.test, Test::Lease | Test::Lock { .. }));
+    transaction
 }
 
 /// Whether the same request may succeed later.

@@ -333,11 +333,12 @@ fn a_lock_waiter_retries_only_when_it_is_woken_or_the_lock_expires() {
     let woken = |positions: &[u32]| Ok(Answer::Response(Response::Woken(positions.to_vec())));
     let mut lock = Locking::new(true);
     lock.expect(0, "acquire", found("other", Some(60_000)));
+    lock.expect(5, "await", Ok(Answer::Response(Response::Queued(7))));
     lock.expect(10, "await", woken(&[]));
     lock.expect(2010, "await", woken(&[0]));
     lock.expect(2020, "acquire", found("third", Some(500)));
     let (tag, request) = lock.0.poll_request(&lock.1, at(2030)).unwrap();
-    assert_matches!(request, Request::Query(Query::AwaitRelease { wait_ms: 500, .. }));
+    assert_matches!(request, Request::Query(Query::AwaitTurn { wait_ms: 500, place: Some(7), .. }));
     assert_eq!((lock.poll(2100), lock.0.poll_timeout()), (None, None));
     lock.0.handle_outcome(tag, woken(&[]), at(2530));
     lock.expect(2530, "acquire", applied(70));
@@ -348,12 +349,59 @@ fn a_lock_waiter_retries_only_when_it_is_woken_or_the_lock_expires() {
 fn a_lock_waiter_that_cannot_queue_polls_and_gives_up_without_a_write() {
     let mut lock = Locking::new(true);
     lock.expect(0, "acquire", found("other", Some(60_000)));
-    lock.expect(10, "await", Err(Error::Refused(Refusal::Malformed)));
-    assert_eq!((lock.0.has_contact(), lock.0.poll_timeout()), (true, Some(at(220))));
-    lock.expect(220, "acquire", found("other", Some(60_000)));
-    assert_matches!(lock.poll(230), Some((_, "await")));
+    // The second request is the one that the previous release knows.
+    [0, 10].into_iter().for_each(|ms| lock.expect(ms + 10, "await", Err(Error::Refused(Refusal::Malformed))));
+    assert_eq!((lock.0.has_contact(), lock.0.poll_timeout()), (true, Some(at(230))));
+    lock.expect(230, "acquire", found("other", Some(60_000)));
+    assert_matches!(lock.poll(240), Some((_, "await")));
     lock.0.release();
     assert_eq!((lock.0.state(at(240)), lock.poll(240)), (LeaseState::Released, None));
+}
+
+#[test]
+fn a_lock_waiter_that_is_out_of_turn_queues_and_leaves_its_place_when_it_gives_up() {
+    let mut lock = Locking::new(true);
+    let declined = Refusal::Declined(haystack_wire::message::client::Decline::Contended);
+    lock.expect(0, "acquire", Err(Error::Refused(declined)));
+    lock.expect(10, "await", Ok(Answer::Response(Response::Queued(7))));
+    lock.0.release();
+    let (tag, request) = lock.0.poll_request(&lock.1, at(20)).unwrap();
+    assert_matches!(request, Request::Query(Query::AwaitTurn { wait_ms: 0, place: Some(7), .. }));
+    lock.0.handle_outcome(tag, Ok(Answer::Response(Response::Woken(Vec::new()))), at(30));
+    assert_eq!(lock.0.state(at(30)), LeaseState::Released);
+}
+
+#[test]
+fn a_registration_whose_put_has_no_reply_deletes_its_key_but_never_writes_over_a_successor() {
+    use crate::data::{Registration, Standing};
+
+    let Locking(_, map) = Locking::new(false);
+    let session = SessionId { group: GroupId(1), index: LogIndex(1) };
+    let unknown = Error::Unknown(Ticket { cluster: ClusterId([1; 16]), session, seq: 1, key: "web".into() });
+    let step = |registration: &mut Registration, ms, outcome| {
+        let (tag, request) = registration.poll_request(&map, at(ms)).unwrap();
+        registration.handle_outcome(tag, outcome, at(ms));
+        format!("{request:?}")
+    };
+    let unconfirmed = || {
+        let mut registration = Registration::new("web".into(), "same".into(), Duration::from_secs(9));
+        assert!(!step(&mut registration, 0, Err(unknown.clone())).contains("Absent"));
+        registration
+    };
+
+    let mut registration = unconfirmed();
+    registration.withdraw();
+    assert!(step(&mut registration, 1, applied(70)).starts_with("Resolve"));
+    let deletion = step(&mut registration, 2, applied(71));
+    assert!(deletion.contains("Version") && deletion.contains("Delete"), "{deletion}");
+    assert_eq!(registration.standing(), &Standing::Withdrawn(true));
+
+    let mut registration = unconfirmed();
+    step(&mut registration, 500, Ok(Answer::NeverApplies));
+    assert!(step(&mut registration, 500, found("same", Some(9_000))).contains("Absent"));
+    assert_eq!(registration.standing(), &Standing::Replaced);
+    registration.withdraw();
+    assert_eq!(registration.standing(), &Standing::Withdrawn(true));
 }
 
 #[test]

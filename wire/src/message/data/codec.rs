@@ -49,8 +49,8 @@ impl Kind {
     /// Classifies an encoded command by its tag.
     pub const fn of(bytes: &[u8]) -> Self {
         match bytes {
-            [16..32 | 64 | 69, ..] => Self::Call,
-            [32..64 | 65..=68 | 70, ..] => Self::Query,
+            [16..32 | 64 | 69 | 72, ..] => Self::Call,
+            [32..64 | 65..=68 | 70 | 71, ..] => Self::Query,
             _ => Self::Command,
         }
     }
@@ -155,6 +155,11 @@ impl Call {
 }
 
 impl Query {
+    /// Whether these are the bytes of a [`Query::AwaitTurn`].
+    pub fn is_await_turn(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&71)
+    }
+
     /// Whether these are the bytes of a [`Query::Watch`] or a [`Query::WatchWhole`], the only queries that can cause a log entry.
     pub fn is_watch(encoded: &Bytes) -> bool {
         matches!(encoded.first(), Some(34 | 68))
@@ -215,6 +220,7 @@ tagged!(Call {
     28 => Add { session: Plain, seq: Counter, ack_below: Counter, write: Plain },
     64 => SetOrigin { origin: Counter, outage: Counter },
     69 => ExpireFields(hashes: Many::of(EXPIRED_FIELDS_MAX, 3, Plain)),
+    72 => Resume { origin: Counter, outage: Counter },
 });
 
 tagged!(Query {
@@ -232,6 +238,7 @@ tagged!(Query {
     67 => AwaitRelease { key: KEY, wait_ms: Amount },
     68 => WatchWhole { slots: Plain, history: Plain, pattern: Plain, from: Plain, wait_ms: Amount, typed: Flag },
     70 => IdleTime(key: KEY),
+    71 => AwaitTurn { key: KEY, wait_ms: Amount, place: Maybe(Counter) },
 });
 
 tagged!(Response {
@@ -258,6 +265,8 @@ tagged!(Response {
     21 => Ended,
     22 => Owner(id: Plain, ownership: Plain),
     23 => IdleTime(seconds: Maybe(Amount)),
+    24 => Timed { moment: Plain, at: Plain, keys: PER_KEY, excerpts: PER_KEY },
+    25 => Queued(place: Counter),
 });
 
 tagged!(Test {
@@ -268,6 +277,8 @@ tagged!(Test {
     5 => AtLeast(bound: Fixed),
     6 => AtMost(bound: Fixed),
     7 => Flushable,
+    8 => Lease,
+    9 => Lock { place: Maybe(Counter) },
 });
 
 tagged!(Action {

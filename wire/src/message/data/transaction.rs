@@ -50,6 +50,17 @@ pub enum Test {
     AtMost(i64),
     /// The key is absent, or holds anything but a [named lock](crate::named_lock). This needs feature level 9.
     Flushable,
+    /// Always holds. As the first condition, it says that the client holds the key as a *lease*, and keeps renewing it. If the
+    /// transaction succeeds, the lease lasts until the key's deadline, or ends if there is none. A new leader gives a lease
+    /// the time to be renewed. The key must lie in the transaction's primary partition. This needs feature level 10.
+    Lease,
+    /// Like [`Self::Lease`], for a [named lock](crate::named_lock). If another write removes the key, such a transaction still
+    /// finds it, with an empty value, until the lease ends.
+    Lock {
+        /// The client's [place](super::Response::Queued) among the waiters. The leader declines an acquisition while
+        /// another waiter is ahead.
+        place: Option<u64>,
+    },
 }
 
 /// An operation on one key.
@@ -191,6 +202,7 @@ impl Test {
             Self::AtLeast(bound) => number_in(item).is_some_and(|number| number >= *bound),
             Self::AtMost(bound) => number_in(item).is_some_and(|number| number <= *bound),
             Self::Flushable => !item.is_some_and(|item| named_lock::is_owner(&item.value)),
+            Self::Lease | Self::Lock { .. } => true,
         }
     }
 }
@@ -370,6 +382,16 @@ impl Transaction {
     pub fn post(&self) -> Option<(&Bytes, Feed, &Bytes)> {
         let Op { key, action: Action::Post { feed, payload } } = self.then.last()? else { return None };
         Some((key, *feed, payload))
+    }
+
+    /// The key that the client holds as a [lease](Test::Lease), and whether that is a lock.
+    #[inline]
+    pub fn lease(&self) -> Option<(&Bytes, bool)> {
+        match self.conditions.first()? {
+            Condition { key, test: Test::Lease } => Some((key, false)),
+            Condition { key, test: Test::Lock { .. } } => Some((key, true)),
+            _ => None,
+        }
     }
 
     /// The operations of both branches.

@@ -37,6 +37,8 @@ impl From<Selector> for Selection {
             Selector::Pin(key, Pinning::AsOf(index)) => pin(key, End::Back, PIN_SKIP - index.0),
             Selector::Look => Self { key: LOOK_KEY, select: Select::Preview, ahead: 0 },
             Selector::Dates => Self::DATES,
+            Selector::Moment => Self { key: 0, select: Select::Time(None), ahead: 0 },
+            Selector::DueAt(key, time) => Self { key, select: Select::Time(Some(time)), ahead: 0 },
         }
     }
 }
@@ -49,6 +51,8 @@ impl From<Selection> for Selector {
             Select::Preview if key == LOOK_KEY => Self::Look,
             Select::Dates if selection.ahead == 1 => Self::Parts(key),
             Select::Dates if selection == Selection::DATES => Self::Dates,
+            Select::Time(None) => Self::Moment,
+            Select::Time(Some(time)) => Self::DueAt(key, time),
             Select::Range { index: Index::Names, from: End::Front, skip: PIN_SKIP, count: 0 } => {
                 Self::Pin(key, Pinning::Keep)
             }

@@ -474,6 +474,7 @@ fn all_peers() -> Vec<(PeerMessage, String)> {
         caches::peers(),
         sites::peers(),
         reports::peers(),
+        vec![(PeerMessage::StampAge { group: GroupId(2), stamp: 1000, age: 9 }, "31 02 43e8 09".to_owned())],
     ]
     .concat()
 }
@@ -600,5 +601,5 @@ fn server_messages_match_golden_bytes() {
 fn peer_messages_match_golden_bytes() {
     let samples = borrowed(all_peers());
     check(&samples);
-    has_all_kinds_but(&samples, 0, 48, &[11, 28, 34, 35, 44]);
+    has_all_kinds_but(&samples, 0, 49, &[11, 28, 34, 35, 44]);
 }

@@ -80,7 +80,7 @@ impl Rows {
                     };
                     Found::Fields(self.indexes[Index::Names as usize].iter().map(field).collect())
                 }
-                Select::Preview | Select::Dates => continue,
+                Select::Preview | Select::Dates | Select::Time(_) => continue,
             });
         }
         cost.selections += found.len();

@@ -11,6 +11,7 @@
 //! 3. It waits up to [`WAIT_MAX`] for the wall clocks of a majority, and for those of all voters if only they could
 //!    confirm an outage. It then serves with what it has, and the rest of the outage is lost.
 //! 4. A gap above [`OUTAGE_MAX`] adds nothing.
+//! 5. A wall clock that shows a date before the last time stamp's is wrong. If a minority does, the others decide alone.
 //!
 //! A date on each replica's disk would not do. A lagging replica does not know of time that the clock has lost since, so it
 //! would confirm a wrong peer. The origin also passes through snapshots and splits.
@@ -21,7 +22,7 @@ use haystack_wire::Instant;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::message::data::Call;
 
-use super::{Clock, DRIFT_DIVISOR};
+use super::Clock;
 use crate::broadcast::ProposeError;
 use crate::election::Election;
 use crate::group::Group;
@@ -38,8 +39,10 @@ const DOUBT_MIN: u64 = 1_000_000;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The longest outage, in microseconds. A longer gap more likely comes from a clock that was unset, or shows nonsense.
 const OUTAGE_MAX: u64 = 365 * 24 * 3600 * 1_000_000;
-/// A logged origin is this many microseconds later than it must be. The margin for fast clocks uses that up in 100 s.
+/// A logged origin is this many microseconds later than it must be. It is then rarely logged again.
 const ORIGIN_SLACK: u64 = 50_000;
+/// A leader ignores smaller changes of the date, in microseconds, so that the dates of deadlines stay constant.
+const DATE_STEP_MIN: u64 = 500;
 
 /// Bounds on the date, each in microseconds since 1970 less this node's monotonic clock. They hold while the wall clocks
 /// of a majority are correct.
@@ -47,10 +50,12 @@ const ORIGIN_SLACK: u64 = 50_000;
 pub(crate) struct Dates {
     /// A date that a majority has reached. `None` if too few were heard.
     pub(crate) earliest: Option<i64>,
-    /// A date that no correct clock has passed. `None` if too few were heard.
+    /// A date that no correct clock has passed. `None` if too few were heard, or they disagree.
     pub(crate) latest: Option<i64>,
     /// The most that [`Self::earliest`] can become once all voters are heard. `None` if there is no limit.
     pub(crate) attainable: Option<i64>,
+    /// The date for converting deadlines. `None` while it is unconfirmed.
+    pub(crate) best: Option<i64>,
 }
 
 /// The date at `now`, in microseconds since 1970, for one of the [`Dates`].
@@ -74,6 +79,10 @@ pub(super) struct Term {
     pub(super) outage: u64,
     /// The last known [`Dates::latest`].
     latest_date: Option<i64>,
+    /// The last known [`Dates::best`].
+    pub(super) date: Option<i64>,
+    /// The clock when this leader first served.
+    pub(super) start: Option<u64>,
     /// While the leader waits for wall clocks: when it gives up, and when it looks again.
     wait: Option<(Instant, Instant)>,
 }
@@ -104,8 +113,7 @@ impl Clock {
         mutate!(replica, PausesCountAsOutage => let last_date = last_date - longest_pause(replica));
         let outage_until = |offset| {
             let gap = date_at(now, offset).saturating_sub(last_date);
-            // A wall clock may run as fast as a monotonic one.
-            (store.clock() + gap - gap.div_ceil(DRIFT_DIVISOR)).saturating_sub(estimate)
+            (store.clock() + gap).saturating_sub(estimate)
         };
         let outage = dates.earliest.map_or(0, outage_until);
         let may_be_longer = dates.attainable.is_none_or(|date| outage_until(date) > outage + DOUBT_MIN);
@@ -117,12 +125,18 @@ impl Clock {
         }
         let is_credible = outage <= OUTAGE_MAX || mutated!(replica, OutageUnlimited);
         let added = if is_credible && !mutated!(replica, OutageIgnored) { outage } else { 0 };
-        self.term = Term { origin: store.origin(), outage: added, latest_date: dates.latest, wait: None };
+        self.term = Term {
+            origin: store.origin(),
+            outage: added,
+            latest_date: dates.latest,
+            wait: None,
+            ..self.term
+        };
         replica.awaits_dates = false;
         (!is_credible).then(|| Duration::from_micros(outage))
     }
 
-    /// Follows rule 1, and logs the outage with this leader's first stamp. Returns whether it appended an entry.
+    /// Follows rule 1, and logs the outage and the grace for leases with this leader's first stamp. Returns whether it appended an entry.
     #[inline]
     pub(super) fn log_origin(&mut self, now: Instant, replica: &mut Replica) -> Result<bool, ProposeError> {
         let logged = self.term.origin;
@@ -134,13 +148,15 @@ impl Clock {
         let is_current =
             least.map_or(logged == 0, |least| (least..=least + 2 * ORIGIN_SLACK).contains(&logged));
         let outage = if self.stamped == 0 { self.term.outage } else { 0 };
-        if is_current && outage == 0 {
+        let resumes = self.stamped == 0 && replica.store().is_some_and(|store| store.leases().exist());
+        if is_current && outage == 0 && !resumes {
             return Ok(false);
         }
         let origin = least.map_or(0, |least| least + ORIGIN_SLACK);
         mutate!(replica, OriginKept if logged != 0 && self.stamped != 0 => return Ok(false));
         mutate!(replica, OriginKept if logged != 0 => let origin = logged);
-        self.append(now, replica, &encode_whole(&Call::SetOrigin { origin, outage }))?;
+        let call = if resumes { Call::Resume { origin, outage } } else { Call::SetOrigin { origin, outage } };
+        self.append(now, replica, &encode_whole(&call))?;
         self.term.origin = origin;
         Ok(true)
     }
@@ -159,12 +175,19 @@ impl Group {
         self.clock.term.latest_date.is_none() && self.replica.is_settled() && self.store().is_some()
     }
 
+    /// The date of the last applied time stamp, in microseconds since 1970, if the partition has an origin.
+    pub(crate) fn last_date(&self) -> Option<u64> {
+        self.store().filter(|store| store.origin() != 0).map(|store| store.origin() + store.clock())
+    }
+
     /// Tells a leader the dates. Returns whether the replica must be flushed, and a gap that was too long to count as an
     /// outage.
     pub(crate) fn set_dates(&mut self, now: Instant, dates: Dates) -> (bool, Option<Duration>) {
         // A leader that hears too few wall clocks continues the last ones on its monotonic clock, which also makes its
         // stamps. Dropping the origin would lose an outage that follows a stall.
         self.clock.term.latest_date = dates.latest.or(self.clock.term.latest_date);
+        let is_step = |new: &i64| self.clock.term.date.is_none_or(|old| old.abs_diff(*new) >= DATE_STEP_MIN);
+        self.clock.term.date = dates.best.filter(is_step).or(self.clock.term.date);
         let was_waiting = self.awaits_dates();
         let ignored = if was_waiting { self.clock.begin(now, &mut self.replica, dates) } else { None };
         // Without deadlines, the origin can wait for the next stamp. If the log is full, the next call tries again.

@@ -1,11 +1,14 @@
 //! Tells the [expiry of hash fields](crate::group::expirer) which keys are reserved.
 
+use bytes::Bytes;
 use haystack_wire::Instant;
 
 use super::Requests;
+use crate::group::blocked::Turn;
 use crate::group::clock::Clock;
 use crate::group::context::Context;
-use crate::group::expirer::Turn;
+use crate::group::expirer::delete_emptied;
+use crate::group::latches::Writer;
 use crate::group::reads::Read;
 use crate::group::replica::Replica;
 
@@ -13,16 +16,27 @@ impl Requests {
     /// Serves or queues a read that comes with no new latch.
     #[inline]
     pub(super) fn serve_read(&mut self, cx: &mut Context<'_>, read: Read, time: u64) {
-        let is_taken = self.latches.is_some()
-            && cx.replica.store().is_some_and(|store| store.fields().is_any_scheduled())
-            && read.target.keys().any(|key| self.is_reserved(cx.now, key));
-        self.blocked.serve_read(
-            cx,
-            &mut self.waiting,
-            read,
-            time,
-            if is_taken { Turn::Taken } else { Turn::Free },
-        );
+        self.blocked.serve_read(cx, &mut self.waiting, read, time, Turn::Other);
+    }
+
+    /// Proposes to remove the fields that reads wait for.
+    #[inline]
+    pub(super) fn expire_awaited_fields(&mut self, cx: &mut Context<'_>) {
+        self.blocked
+            .expire_fields(cx, |key| self.latches.as_ref().is_some_and(|latches| latches.is_held(key)));
+    }
+
+    /// Proposes to delete the hashes of a command whose fields are all due, so that the command finds them absent.
+    #[inline]
+    pub(super) fn delete_emptied_hashes(&self, cx: &mut Context<'_>, command: &Bytes) {
+        let Some(due) = cx.replica.store().and_then(|store| store.fields().next_due()) else { return };
+        let time = cx.clock.time(cx.now, cx.replica);
+        if due <= time
+            && let Some(writer) = Writer::of(command)
+        {
+            let is_held = |key: &Bytes| self.latches.as_ref().is_some_and(|latches| latches.is_held(key));
+            delete_emptied(cx, writer.keys.iter().filter(|key| !is_held(key)), time);
+        }
     }
 
     /// See [`Expirer::step`](crate::group::expirer::Expirer::step).

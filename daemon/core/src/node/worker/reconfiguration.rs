@@ -234,6 +234,7 @@ impl Worker {
             let leader = self.group(parent).and_then(Group::successor);
             let mut child =
                 Group::with_state(&self.config, self.me, start.clone(), state, now, self.rng.fork());
+            self.group(parent).into_iter().for_each(|parent| child.inherit_clock(parent));
             self.outputs.push_back(Out::Entered(start));
             // A node that has just restarted may have granted a lease in this group, and does not remember it.
             child.broadcast_mut().defer_promises(self.durability.still_until);
@@ -352,6 +353,7 @@ impl Worker {
     pub(super) fn place(&mut self, mut group: Group) {
         // Leases are not stored, so after a restart any replica may still be bound by one.
         group.broadcast_mut().defer_promises(self.durability.still_until);
+        group.set_level(self.mode.level);
         let id = group.id();
         self.outputs.push_back(Out::Created { group: id });
         // The map may already exclude this replica, and no newer map may come to retire it.

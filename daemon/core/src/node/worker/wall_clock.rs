@@ -28,6 +28,10 @@ const DRIFT_DIVISOR: u64 = 1000;
 pub const CLOCK_SKEW_MAX_MS: u64 = 1000;
 /// The same in microseconds.
 const SKEW_MAX: i64 = CLOCK_SKEW_MAX_MS.cast_signed() * 1000;
+/// The most microseconds between the earliest and the latest date from which a leader logs an origin.
+const SPREAD_MAX: i64 = 2 * SKEW_MAX;
+/// A correct clock is at most this many microseconds before a logged date: the spread, the skew and the origin's slack.
+const LOGGED_LEAD_MAX: i64 = SPREAD_MAX + 2 * SKEW_MAX;
 /// The microseconds that a reading loses, since it is twice rounded down to milliseconds.
 const ROUNDING: i64 = 2000;
 /// Later dates count as this one, which is in the year 10889, so that no sum overflows.
@@ -61,8 +65,8 @@ impl Reading {
     }
 }
 
-/// The dates by `count` clocks, of which these were heard.
-fn dates_of(readings: &[Reading], count: usize) -> Dates {
+/// The dates by `count` clocks, of which these were heard. A clock that is before `floor` is wrong.
+fn dates_of(readings: &[Reading], count: usize, floor: Option<i64>) -> Dates {
     let majority = count / 2 + 1;
     let unheard = count - readings.len();
     let mut reached: Vec<i64> = readings.iter().map(|it| it.least).collect();
@@ -70,14 +74,22 @@ fn dates_of(readings: &[Reading], count: usize) -> Dates {
     reached.sort_unstable_by(|a, b| b.cmp(a));
     not_passed.sort_unstable();
     // Any majority has a correct clock, and the other correct ones are at most `SKEW_MAX` ahead of it. One of those may be
-    // the one that later confirms an outage, so the bound must cover them all, also those that were not heard.
-    let latest = not_passed.get(majority - 1).map(|date| {
+    // the one that later confirms an outage, so the bound covers all that are heard. An unheard one needs the help of a wrong
+    // clock for that, and a new leader allows a second for one wrong clock anyway.
+    let latest = not_passed.get(majority - 1).and_then(|date| {
         let limit = date + SKEW_MAX;
-        let plausible = readings.iter().filter(|it| it.least <= limit).map(|it| it.most.min(limit));
-        plausible.max().filter(|_| unheard == 0).unwrap_or(limit)
+        readings.iter().filter(|it| it.least <= limit).map(|it| it.most.min(limit)).max()
     });
-    let attainable = (majority - 1).checked_sub(unheard).and_then(|rank| reached.get(rank).copied());
-    Dates { earliest: reached.get(majority - 1).copied(), latest, attainable }
+    // Each clock that is known to be wrong leaves room for one fewer among the others. If most seem to be, the floor is.
+    let past = readings.iter().filter(|it| Some(it.most) < floor).count();
+    let needed = if past < majority.min(readings.len()) { majority - past } else { majority };
+    let attainable = (needed - 1).checked_sub(unheard).and_then(|rank| reached.get(rank).copied());
+    Dates { earliest: reached.get(needed - 1).copied(), latest, attainable, best: None }
+}
+
+/// The bound below which a clock is wrong, given the date of a time stamp.
+fn floor_of(now: Instant, last_date: Option<u64>) -> Option<i64> {
+    last_date.map(|date| date.cast_signed() - (now.as_nanos() / 1000).cast_signed() - LOGGED_LEAD_MAX)
 }
 
 #[derive(Debug, Default)]
@@ -88,6 +100,8 @@ pub(in crate::node) struct WallClock {
     peers: SortedMap<NodeId, (Instant, Reading)>,
     /// When several clocks last agreed, and on which milliseconds since 1970.
     agreed: Option<(Instant, u64)>,
+    /// The latest date in the logs of this node's replicas, in microseconds since 1970.
+    last_date: Option<u64>,
 }
 
 impl WallClock {
@@ -167,9 +181,11 @@ impl WallClock {
                 unix_ms.abs_diff(agreed_ms + age_ms) <= 2 * CLOCK_SKEW_MAX_MS + age_ms / DRIFT_DIVISOR
             })
         };
+        // Nor is one that shows a date before a logged one.
+        let is_past = |unix_ms: &u64| floor_of(now, self.last_date).is_some_and(|it| *unix_ms < date_of(it));
         self.majority_unix_ms(now).or_else(|| {
             let dates = self.reached(now).into_iter().map(date_of).filter(is_set);
-            dates.min_by_key(|unix_ms| (!is_plausible(unix_ms), *unix_ms))
+            dates.min_by_key(|unix_ms| (!is_plausible(unix_ms), is_past(unix_ms), *unix_ms))
         })
     }
 
@@ -184,9 +200,9 @@ impl WallClock {
     }
 
     /// The dates by the clocks of a group's voters.
-    fn dates_of_voters(&self, now: Instant, me: NodeId, voters: &[NodeId]) -> Dates {
+    fn dates_of_voters(&self, now: Instant, me: NodeId, voters: &[NodeId], floor: Option<i64>) -> Dates {
         let reading = |node: &NodeId| if *node == me { self.of_self() } else { self.of_peer(now, *node) };
-        dates_of(&Vec::from_iter(voters.iter().filter_map(reading)), voters.len())
+        dates_of(&Vec::from_iter(voters.iter().filter_map(reading)), voters.len(), floor)
     }
 }
 
@@ -194,9 +210,10 @@ impl Worker {
     /// Tells the leaders the dates, so that they notice when the wall clocks are set.
     pub(super) fn review_dates(&mut self, now: Instant) {
         self.wall_clock.review(now);
-        let heard = self.dates_of_heard(now);
+        self.wall_clock.last_date = self.groups().filter_map(Group::last_date).max();
+        let best = self.best_date(now);
         for id in Vec::from_iter(self.groups().filter(|group| group.leads()).map(Group::id)) {
-            self.set_dates(now, id, heard);
+            self.set_dates(now, id, best);
         }
     }
 
@@ -205,7 +222,7 @@ impl Worker {
     pub(super) fn supply_dates(&mut self, now: Instant, id: GroupId) {
         let may_log = self.wall_clock.own.is_some();
         if self.group(id).is_some_and(|group| group.awaits_dates() || may_log && group.lacks_dates()) {
-            self.set_dates(now, id, self.dates_of_heard(now));
+            self.set_dates(now, id, self.best_date(now));
             // A leader that still waits must look again soon.
             self.timers.set(id, self.groups.get(&id).and_then(Group::poll_timeout));
         }
@@ -217,29 +234,56 @@ impl Worker {
         self.wall_clock.cautious_unix_ms(now).filter(|_| is_confirmed)
     }
 
+    /// This node's clock, which is the most precise, unless the others contradict it. See [`Dates::best`].
+    fn best_date(&self, now: Instant) -> Option<i64> {
+        let error_ms =
+            self.wall_clock.unix_ms(now)?.cast_signed() - self.confirmed_unix_ms(now)?.cast_signed();
+        let own = self.wall_clock.of_self()?.least;
+        Some(if error_ms.unsigned_abs() > CLOCK_SKEW_MAX_MS { own - error_ms * 1000 } else { own })
+    }
+
+    pub(in crate::node) fn handle_stamp_age(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        id: GroupId,
+        stamp: u64,
+        age: u64,
+    ) {
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.on_stamp_age(now, from, stamp, age);
+        }
+    }
+
     fn has_peers(&self) -> bool {
         let is_peer = |record: &NodeRecord| record.info.node != self.me && record.state != NodeState::Gone;
         self.map.as_ref().is_some_and(|map| map.nodes.iter().any(is_peer))
     }
 
     /// The dates by all clocks that this node hears. Its own suffices only if the cluster has no other.
-    fn dates_of_heard(&self, now: Instant) -> Dates {
+    fn dates_of_heard(&self, now: Instant, floor: Option<i64>) -> Dates {
         let heard = self.wall_clock.heard(now);
         let has_peers = self.has_peers();
         mutate!(self.config, LoneClockTrusted => let has_peers = false);
-        dates_of(&heard, heard.len().max(1 + usize::from(has_peers)))
+        dates_of(&heard, heard.len().max(1 + usize::from(has_peers)), floor)
     }
 
-    fn set_dates(&mut self, now: Instant, id: GroupId, heard: Dates) {
+    fn set_dates(&mut self, now: Instant, id: GroupId, best: Option<i64>) {
+        let floor = floor_of(now, self.group(id).and_then(Group::last_date));
+        mutate!(self.config, PastClockVotes => let floor = None);
+        let heard = self.dates_of_heard(now, floor);
         let Some(group) = self.groups.get_mut(&id).filter(|group| group.store().is_some()) else { return };
-        let voters = self.wall_clock.dates_of_voters(now, self.me, group.replicas());
+        let voters = self.wall_clock.dates_of_voters(now, self.me, group.replicas(), floor);
         mutate!(self.config, OtherClocksIgnored => let heard = voters);
         // The other nodes must agree too, so that one wrong clock does not rule a group with a single voter.
         let earliest = voters.earliest.min(heard.earliest);
         let latest = voters.latest.zip(heard.latest).map(|(a, b)| a.max(b));
+        // Logged dates disqualify earlier clocks, so a majority must have nearly reached them. One clock that is ahead could
+        // otherwise outvote a correct one while the third host is down.
+        let latest = latest.filter(|latest| earliest.is_some_and(|earliest| latest - earliest <= SPREAD_MAX));
         mutate!(self.config, OwnClockEndsOutage => let earliest = self.wall_clock.of_self().map(|own| own.least));
         mutate!(self.config, OwnClockSetsOrigin => let latest = self.wall_clock.of_self().map(|own| own.most));
-        let (is_dirty, ignored) = group.set_dates(now, Dates { earliest, latest, ..voters });
+        let (is_dirty, ignored) = group.set_dates(now, Dates { earliest, latest, best, ..voters });
         if is_dirty {
             self.dirty.insert(id);
         }

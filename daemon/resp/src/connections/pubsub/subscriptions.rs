@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use haystack_commands::event_classes::{EVICTED, EXPIRED, EventClasses, GENERIC};
+use haystack_commands::event_classes::{EVICTED, EXPIRED, EventClasses, GENERIC, HASH};
 use haystack_commands::glob;
 use haystack_commands::limits::SHARED_BYTES_MIN;
 use haystack_commands::protocol::{Protocol, Reply};
@@ -134,14 +134,18 @@ impl Subscriptions {
     }
 
     pub(super) fn add_expiries(&mut self, page: Page, classes: EventClasses) {
+        // Valkey sends this event in the first class, and Redis in the second.
+        const HEXPIRED: (&[u8], &str) = (&[EXPIRED, HASH], "hexpired");
         for event in page.events.into_iter().filter(|event| is_notified(&event.key)) {
-            let notifications: &[(u8, &'static str)] = match &event.kind {
-                EventKind::Deleted => &[(EVICTED, "evicted")],
-                EventKind::Expired => &[(EXPIRED, "expired")],
-                EventKind::Put(payload) if *payload == Feed::FIELDS_EXPIRED => &[(EXPIRED, "hexpired")],
-                EventKind::Put(_) => &[(EXPIRED, "hexpired"), (GENERIC, "del")],
+            let notifications: &[(&[u8], &'static str)] = match &event.kind {
+                EventKind::Deleted => &[(&[EVICTED], "evicted")],
+                EventKind::Expired => &[(&[EXPIRED], "expired")],
+                EventKind::Put(payload) if *payload == Feed::FIELDS_EXPIRED => &[HEXPIRED],
+                EventKind::Put(_) => &[HEXPIRED, (&[GENERIC], "del")],
             };
-            for &(_, name) in notifications.iter().filter(|(class, _)| classes.has(*class)) {
+            for &(_, name) in
+                notifications.iter().filter(|(any, _)| any.iter().any(|class| classes.has(*class)))
+            {
                 let event = Publication::Event { key: event.key.clone(), name: name.into(), classes };
                 event.into_messages().for_each(|message| self.queue(Item::Message(message, None)));
             }

@@ -70,7 +70,9 @@ impl Txn {
 
     pub(super) fn note_bulk_answer(&mut self, cx: &Context<'_>, part: usize, outcome: &Outcome) {
         self.latch.silent_since = None;
-        if let Ok(Answer::Response(Response::Fetched { excerpts, .. })) = outcome {
+        if let Ok(Answer::Response(Response::Fetched { excerpts, .. } | Response::Timed { excerpts, .. })) =
+            outcome
+        {
             let rows = |found: &Found| if let Found::Rows { rows, .. } = found { rows.len() } else { 1 };
             self.attempt.read_rows += excerpts.iter().flat_map(|it| &it.found).map(rows).sum::<usize>();
         }

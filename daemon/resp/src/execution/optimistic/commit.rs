@@ -107,7 +107,8 @@ impl Txn {
     }
 
     /// Commits these writes and the transaction's messages, or validates its reads if there are none.
-    pub(super) fn commit(&mut self, cx: &mut Context<'_>, then: Vec<Op>) -> TxnResult {
+    pub(super) fn commit(&mut self, cx: &mut Context<'_>, mut then: Vec<Op>) -> TxnResult {
+        self.anchor(cx, &mut then);
         if self.policy().reserves_memory
             && let Some(progress) = self.reserve_end()?
         {

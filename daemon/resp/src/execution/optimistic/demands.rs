@@ -88,6 +88,7 @@ impl Txn {
             return cx.backend.cancel_reads(Reader::Txn(self.id));
         }
         if round.is_complete() {
+            self.measure(cx.now, &mut round.seen);
             self.follow(cx, needs.keys().zip(&mut round.seen));
         }
         let is_usable = |(key, new): (&Bytes, &Seen)| {

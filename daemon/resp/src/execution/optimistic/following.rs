@@ -195,9 +195,12 @@ impl Txn {
                     .name
                     .filter(|_| result.as_ref().is_ok_and(|done| completes(cx.backend, unit, done)))
             });
-            cx.pipeline.add(&cx.backend.client, (self.id, op), (buffer, completes.collect()), |key| {
-                self.inputs.seen[key].version()
-            });
+            cx.pipeline.add(
+                &cx.backend.client,
+                (self.id, op),
+                (buffer, completes.collect()),
+                &self.inputs.seen,
+            );
         }
     }
 

@@ -32,6 +32,8 @@ pub(in crate::execution) struct Inputs {
     pub(super) discovered: BTreeSet<Bytes>,
     /// The state of every key in `needs`, once it is read.
     pub(super) seen: BTreeMap<Bytes, Seen>,
+    /// The date of the [instant](super::instant) from which their times to live are measured.
+    pub(super) unix_ms: Option<u64>,
     pub(super) listings: Listings,
     /// The empty outbox with which each pass starts.
     pub(super) outbox: Outbox,
@@ -133,6 +135,7 @@ impl Inputs {
             buffer.meter = Meter::new(ORDINARY_BYTES_MAX);
         }
         buffer.unacked_changes = self.may_have_unacked.then(Default::default);
+        buffer.unix_ms = self.unix_ms;
         buffer.listings = self.listings.clone();
         buffer.outbox = self.outbox.emptied();
         buffer.uses = self.uses.emptied();

@@ -96,7 +96,7 @@ impl Txn {
     ) -> usize {
         self.attempt.effort.begin_scripts(now);
         // The time is taken after the first read, so that a script sees no earlier time than its keys' writers did.
-        let unix_ms = *self.attempt.unix_ms.get_or_insert(unix_ms);
+        let unix_ms = self.inputs.unix_ms.unwrap_or(*self.attempt.unix_ms.get_or_insert(unix_ms));
         let guessing = match self.attempt.passes {
             _ if self.fallbacks.is_suspect || self.units[0].guessed_failure.is_some() => Guessing::Never,
             ..PASSES_BEFORE_IMITATION => Guessing::Absence,
@@ -301,6 +301,7 @@ impl Txn {
     pub(super) fn add_missed(&mut self, cx: &mut Context<'_>, mut read: Vec<Seen>) -> TxnResult {
         self.attempt.effort.end(cx.now);
         let misses = std::mem::take(&mut self.evaluation.buffer.misses);
+        self.measure(cx.now, &mut read);
         self.follow(cx, misses.needs.keys().zip(&mut read));
         self.fallbacks
             .stalled

@@ -81,6 +81,7 @@ impl Txn {
     /// What to request for data that an evaluation has missed.
     pub(super) fn wants_of_missed(&self, missed: &Needs) -> Wants {
         let mut wants = Wants::from(missed);
+        wants.continue_from(&self.inputs.seen);
         if self.attempt.is_pinned {
             wants.pin(|key| self.inputs.pinning_of(key));
         }

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use haystack_commands::buffer::Stored;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::message::data::Observed;
+use haystack_wire::message::data::{Moment, Observed};
 use haystack_wire::message::fetch::Selector;
 use haystack_wire::message::rows::Excerpt;
 
-use super::{Mode, Round, SELECTION_BYTES_MAX, selections_of};
+use super::{Mode, Round, SELECTION_BYTES_MAX, Seen, selections_of};
 use crate::execution::backend::Backend;
 
 const KEYS_MAX: usize = 1024;
@@ -115,13 +114,21 @@ impl Round {
     }
 
     /// Rows of another version are dropped. The evaluation misses them, and then notices the change.
-    pub(super) fn add_rows(&mut self, at: usize, keys: Vec<Observed>, excerpts: Vec<Excerpt>) {
+    pub(super) fn add_rows(
+        &mut self,
+        at: usize,
+        moment: Option<Moment>,
+        keys: Vec<Observed>,
+        excerpts: Vec<Excerpt>,
+    ) {
         let seen = &mut self.seen[at];
         let is_same = matches!(&keys[..], [Observed::Present(item)] if Some(item.version) == seen.version());
         if let Some((stored, excerpt)) =
             seen.collection.as_mut().zip(excerpts.into_iter().next()).filter(|_| is_same)
         {
-            let more = Stored::from(excerpt);
+            let mut page = Seen { collection: Some(Arc::new(excerpt.into())), moment, ..Seen::default() };
+            seen.moment.into_iter().for_each(|first| page.measure_from(first.time));
+            let Some(more) = page.collection.map(Arc::unwrap_or_clone) else { return };
             self.bytes += more.read_bytes;
             Arc::make_mut(stored).merge(more);
         }

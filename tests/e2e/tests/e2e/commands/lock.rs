@@ -50,6 +50,17 @@ fn lock_serializes_commands_with_rising_tokens_and_forwards_stdin_and_status() {
 }
 
 #[test]
+fn deleting_the_key_of_a_lock_gives_it_no_second_holder() {
+    let cluster = &cluster();
+    let mut holder = spawn(&mut lock(cluster, "job --ttl 1h", "echo ready; read line"));
+    holder.out.next();
+    ok(cluster, "delete job");
+    fails(cluster, "lock job --no-wait -- true", 1, "a client whose key was deleted");
+    type_in(&mut holder, "\n");
+    holder.expect_exit(0);
+}
+
+#[test]
 fn lock_publishes_its_label_in_the_chosen_database() {
     let cluster = &cluster();
     let mut leader =

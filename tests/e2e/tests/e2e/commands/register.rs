@@ -61,6 +61,33 @@ fn an_old_process_neither_renews_nor_deletes_the_key_of_its_successor() {
 }
 
 #[test]
+fn a_second_copy_that_fails_leaves_the_service_registered() {
+    let cluster = &cluster();
+    let watch = watch(cluster);
+    // No renewal is due during the test.
+    let service = register(cluster, "web here --ttl 1h");
+    assert_eq!(watch.out.next(), "put\tweb\there");
+    for (program, status, message) in [("false", 1, ""), ("/no/such/program", 127, "cannot run")] {
+        fails(cluster, &format!("register web there -- {program}"), status, message);
+        assert_eq!([(); 3].map(|()| watch.out.next()), ["put\tweb\tthere", "delete\tweb", "put\tweb\there"]);
+    }
+    end(service, 0);
+    fails(cluster, "get web", 1, "no key");
+}
+
+#[test]
+fn a_service_is_unregistered_as_soon_as_it_is_told_to_stop() {
+    let cluster = &cluster();
+    let watch = watch(cluster);
+    let script = "trap '' TERM; echo ready; read status; exit $status";
+    let service = spawn(command(cluster, "register web here --ttl 1h -- sh -c").arg(script));
+    assert_eq!([service.out.next(), watch.out.next()], ["ready", "put\tweb\there"]);
+    service.signal(Signal::TERM);
+    assert_eq!(watch.out.next(), "delete\tweb");
+    assert_eq!(end(service, 7), "");
+}
+
+#[test]
 fn register_forwards_signals_and_reports_commands_that_cannot_run() {
     let cluster = &cluster();
     let service = register(cluster, "web here --ttl 1h --db 5");

@@ -14,15 +14,12 @@ use crate::redis_port::raw::{Frame, Raw, ask, run};
 
 /// The test, the gateway and the leader each round to milliseconds.
 const ROUNDING: i64 = 5;
-/// The longest delay that one failover, split or restart adds (docs/concepts/consistency.md#expiry). A busy host may cause
-/// a failover at any time.
-const DELAY_MAX: i64 = 1100;
-/// What a split or restart adds to that while a replica is down.
-const DELAY_WITHOUT_REPLICA: i64 = 1000;
+/// How late a key may expire (docs/concepts/consistency.md#expiry).
+const DELAY_MAX: i64 = 250;
+/// How late it may expire after an outage.
+const OUTAGE_DELAY_MAX: i64 = 1500;
 /// A time to live that outlasts the test.
 const LONG: i64 = 3_600_000;
-/// The safety margin for fast clocks, as a fraction of the time to live.
-const MARGIN_DIVISOR: i64 = 2000;
 
 /// The commands that give the key `@`, or its field `f`, a time to live or a date. `None` is the native client's put.
 const SETTERS: [Option<&str>; 7] = [
@@ -211,18 +208,8 @@ pub(super) fn check_new(subject: &Subject) {
 /// Checks the deadlines from the cluster's beginning against the delays that the manual allows.
 pub(super) fn check_old(subject: &Subject) {
     let (source, lateness) = latest(subject, &subject.deadlines);
-    let allowed =
-        DELAY_MAX + LONG / MARGIN_DIVISOR + subject.interruptions * (DELAY_MAX + DELAY_WITHOUT_REPLICA);
+    let allowed = DELAY_MAX.max(subject.outages * OUTAGE_DELAY_MAX);
     assert!(lateness <= allowed, "the deadline of {source} is {lateness} ms late, and may be {allowed} ms");
-}
-
-/// Checks that those deadlines are no later than a new one may be.
-pub(super) fn check_old_like_new(subject: &Subject) {
-    let (source, lateness) = latest(subject, &subject.deadlines);
-    assert!(
-        lateness <= DELAY_MAX,
-        "known fault: splits and restarts prolong keys: {source} is {lateness} ms late"
-    );
 }
 
 /// Checks that every daemon serves keys and fields until their deadlines, and not long after.

@@ -78,7 +78,7 @@ fn start(flags: &[&str], strings: usize) -> Subject {
     for contents in &contents {
         contents.write(&mut store.raw(0));
     }
-    Subject { deadlines: deadlines::set_long(&store), store, users, contents, interruptions: 0 }
+    Subject { deadlines: deadlines::set_long(&store), store, users, contents, outages: 0 }
 }
 
 impl Subject {
@@ -112,13 +112,12 @@ impl Subject {
     fn split(&mut self, key: &str) {
         let place = self.store.cluster.poll_json(&["where", key], |place| place["group"].is_u64());
         self.store.cluster.order(&["split", &place["group"].to_string(), "--wait"]);
-        self.interruptions += 1;
     }
 
     fn cut_power(&mut self) {
         self.store.cluster.kill_all();
         self.store.cluster.start_all();
-        self.interruptions += 1;
+        self.outages += 1;
     }
 
     /// A rolling restart, in which the first daemon starts slowly. No later event restarts that daemon.
@@ -131,7 +130,6 @@ impl Subject {
                 start_slowly(cluster, name);
             }
             cluster.start_all();
-            self.interruptions += 1;
         }
     }
 

@@ -16,7 +16,7 @@ use haystack_wire::message::rows::Base;
 use haystack_wire::slot::slot_of;
 
 use super::transaction::evaluate;
-use super::{Eviction, Model, SessionOp};
+use super::{Eviction, Model, SessionOp, deadline};
 
 impl Model {
     /// Applies a call. Watch subscriptions and the freeing of expired keys do not affect readable state.
@@ -97,6 +97,7 @@ impl Model {
             | Call::Subscribe { .. }
             | Call::Tick { .. }
             | Call::SetOrigin { .. }
+            | Call::Resume { .. }
             | Call::TrimHistory => {}
         }
     }
@@ -180,12 +181,15 @@ impl Model {
             |key: &Bytes| locked(key).map_or(self.collections.contains_key(key), |it| it.is_collection());
         let (verdict, changes) = evaluate(transaction, is_collection, |key| match locked(key) {
             Some(locked) => locked.item.clone(),
-            None => self.get(key, index + 1).map(|found| Item {
-                value: found.value,
-                version: found.version,
-                ttl_ms: self.deadlines.get(key).map(|deadline| (deadline - self.clock).div_ceil(1000)),
-                date: None,
-            }),
+            None => self
+                .get(key, index + 1)
+                .map(|found| Item {
+                    value: found.value,
+                    version: found.version,
+                    ttl_ms: self.deadlines.get(key).map(|deadline| (deadline - self.clock).div_ceil(1000)),
+                    date: None,
+                })
+                .or_else(|| self.revoked_lock(transaction, key)),
         });
         let mut updates = Vec::new();
         let mut local = Vec::new();
@@ -207,6 +211,9 @@ impl Model {
             }
         }
         self.change_all(index, &local);
+        if matches!(verdict, Verdict::Then(_)) {
+            self.renew_lease(transaction);
+        }
         self.executed.insert(LogIndex(index), (transaction.clone(), verdict.clone()));
         Outcome::Executed { at: self.version(index), decision: encode_whole(&Decision { updates, verdict }) }
     }
@@ -268,12 +275,10 @@ impl Model {
                 Expiry::Never
             }
         };
-        match expiry {
-            Expiry::Keep => {}
-            Expiry::Never => _ = self.deadlines.remove(key),
-            Expiry::After(ms) | Expiry::At { ttl_ms: ms, .. } => {
-                _ = self.deadlines.insert(key.clone(), self.clock + 1000 * ms)
-            }
+        match deadline(expiry, self.clock) {
+            None if expiry == Expiry::Keep => {}
+            None => _ = self.deadlines.remove(key),
+            Some(deadline) => _ = self.deadlines.insert(key.clone(), deadline),
         }
     }
 

@@ -21,7 +21,7 @@ fn decode(row: &[u8]) -> Option<(u64, Option<Date>)> {
 /// The deadline and the date that a row with a time to live sets at `clock`.
 fn set_at(row: &[u8], clock: u64) -> Option<(u64, Option<Date>)> {
     let expiry = expiry_of(Some(row));
-    Some((clock + 1000 * expiry.new_ttl_ms()?, expiry.date()))
+    Some((super::deadline(expiry, clock)?, expiry.date()))
 }
 
 impl Collection {
@@ -41,7 +41,9 @@ impl Collection {
     pub(super) fn has_deadlines(&self, saved: &BTreeMap<Bytes, Expiry>) -> bool {
         let is_saved_as = |row: &[u8], saved: &Expiry| match (decode(row), expiry_of(Some(row))) {
             (Some((_, date)), _) => saved.date() == date,
-            (None, given) => saved.date() == given.date() && saved.new_ttl_ms() <= given.new_ttl_ms(),
+            (None, given) => {
+                saved.date() == given.date() && saved.new_ttl_ms() <= given.new_ttl_ms().max(Some(1))
+            }
         };
         self.deadline_rows().map(|(subkey, _)| subkey).eq(saved.keys())
             && self.deadline_rows().all(|(subkey, row)| is_saved_as(row, &saved[subkey]))

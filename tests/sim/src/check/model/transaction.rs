@@ -34,7 +34,7 @@ impl Draft {
                 self.expiry = expiry;
                 item.ttl_ms = None;
             }
-            Expiry::After(ms) | Expiry::At { ttl_ms: ms, .. } => {
+            Expiry::After(ms) | Expiry::At { ttl_ms: ms, .. } | Expiry::Since { ttl_ms: ms, .. } => {
                 self.expiry = expiry;
                 item.ttl_ms = Some(ms);
             }
@@ -114,6 +114,7 @@ pub(crate) fn evaluate(
         Test::Version(version) => read(key).is_some_and(|item| item.version == *version),
         Test::AtLeast(min) => number(read(key)).is_some_and(|number| number >= *min),
         Test::AtMost(max) => number(read(key)).is_some_and(|number| number <= *max),
+        Test::Lease | Test::Lock { .. } => true,
         Test::Flushable => !read(key).is_some_and(|item| haystack_wire::named_lock::is_owner(&item.value)),
     });
     let mut drafts = BTreeMap::new();

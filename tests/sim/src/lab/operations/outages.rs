@@ -1,6 +1,7 @@
 //! Directed schedules for expiry across outages, and for wrong wall clocks.
 
 use haystack_core::mutation::Mutations;
+use haystack_kit::Dice;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::data::Pattern;
 
@@ -11,8 +12,8 @@ use crate::lab::{self, split};
 use crate::operations::calls::{self, op};
 use crate::operations::expiry;
 use crate::phases::outages::{CLOCKS_KNOWN_WITHIN, Outage, Startup};
-use crate::phases::restore_power;
 use crate::phases::workloads::{await_watchers, check_operations};
+use crate::phases::{handovers, restore_power};
 use crate::scenario::operations::Workload;
 use crate::scenario::wall_clocks::{DAY_MS, START_MS, WallClocks};
 use crate::scenario::{MILLIS, SECONDS};
@@ -53,6 +54,17 @@ pub(crate) fn outages_of_a_single_node(mutations: Mutations) -> Check {
     (0..2).try_for_each(|_| outage().play(sim))
 }
 
+/// A service outlasts outages that are longer than its time to live, whereas ordinary keys do not.
+pub(crate) fn a_registration_across_outages(mutations: Mutations) -> Check {
+    let sim = &mut start(3, 3, mutations)?;
+    (0..2).try_for_each(|_| Outage { length: 8 * SECONDS, has_service: true, ..outage() }.play(sim))
+}
+
+/// Leaders crash and return, and a partition splits.
+pub(crate) fn deadlines_through_handovers(seed: u64, mutations: Mutations) -> Check {
+    handovers::play(&mut start(3, 3, mutations)?, &mut Dice::new(seed, "handovers"))
+}
+
 /// A partition splits, and then all hosts reboot.
 pub(crate) fn an_outage_after_a_split(mutations: Mutations) -> Check {
     let sim = &mut start(3, 3, mutations)?;
@@ -74,22 +86,21 @@ fn reboots_with_a_wrong_clock(error: i64, mutations: Mutations) -> Check {
     let sim = &mut start(3, 3, mutations)?;
     for straggler in [None, Some(0), Some(1), Some(2)] {
         for wrong in 0..3 {
-            let is_measurable = error > 0 || straggler.is_none_or(|at| at == wrong);
-            let delay_max = is_measurable.then_some(DELAY_MAX);
             let startup = straggler.map_or(Startup::Together, Startup::Straggler);
-            Outage { errors: vec![(wrong, error)], startup, delay_max, ..outage() }.play(sim)?;
+            Outage { errors: vec![(wrong, error)], startup, ..outage() }.play(sim)?;
             sim.pass(CLOCKS_KNOWN_WITHIN)?;
         }
     }
     check_lasting(sim)
 }
 
-/// All hosts reboot. A correct clock and one that is behind can elect a leader just before the third host is heard.
+/// All hosts reboot. A correct clock and one that has stood still can elect a leader just before the third host is heard.
 pub(crate) fn a_reboot_whose_last_clock_decides(mutations: Mutations) -> Check {
     let sim = &mut start(3, 3, mutations)?;
     let key = expiry::key(0);
     transact(sim, 0, Workload::Expiry, expiry::create(&key, 2_000))?;
-    Outage { errors: vec![(0, -DAY_MS)], startup: Startup::Straggler(2), ..outage() }.happen(sim)?;
+    Outage { errors: vec![(0, -7_000)], startup: Startup::Straggler(2), length: 6 * SECONDS, ..outage() }
+        .happen(sim)?;
     super::step_until(sim, "a leader is elected", |world| {
         world.daemons().any(|at| world.replica(at, GroupId(1)).is_some_and(|own| own.leads()))
     })?;
@@ -106,13 +117,24 @@ pub(crate) fn a_reboot_whose_last_clock_decides(mutations: Mutations) -> Check {
 /// outage to the key's age.
 pub(crate) fn an_outage_that_is_measured_too_late(mutations: Mutations) -> Check {
     let sim = &mut start(3, 3, mutations)?;
-    let errors = vec![(0, -DAY_MS)];
-    Outage { length: 30 * SECONDS, errors, startup: Startup::Straggler(2), delay_max: None }.play(sim)?;
+    let errors = vec![(0, -29_000)];
+    Outage { length: 30 * SECONDS, errors, startup: Startup::Straggler(2), ..Outage::default() }.play(sim)?;
     let key = expiry::key(0);
     transact(sim, 0, Workload::Expiry, expiry::create(&key, 20_000))?;
     Outage { length: SECONDS, ..outage() }.happen(sim)?;
     transact(sim, 0, Workload::Expiry, expiry::read(&key))?;
     check_operations(&sim.world)
+}
+
+/// While one host is down, another one's clock runs ahead, and then jumps further as the remaining two reboot.
+pub(crate) fn a_clock_that_gains_while_a_host_is_down(mutations: Mutations) -> Check {
+    let sim = &mut start(3, 3, mutations)?;
+    for error in [DAY_MS, 2 * DAY_MS] {
+        Outage { errors: vec![(0, error)], startup: Startup::Straggler(2), ..outage() }.happen(sim)?;
+        check_lasting(sim)?;
+        sim.pass(CLOCKS_KNOWN_WITHIN)?;
+    }
+    restore_power(sim)
 }
 
 /// A node boots in 1970, and restarts with a correct clock before it has seen the correction.

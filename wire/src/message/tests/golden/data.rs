@@ -323,6 +323,27 @@ fn wait_query_and_its_response_match_golden_bytes() {
 }
 
 #[test]
+fn instants_and_leases() {
+    use crate::message::data::{Date, Moment};
+    use crate::message::fetch::Selector;
+
+    let date = Date::new(7);
+    check(&[(Expiry::Since { time: 1000, ttl_ms: 0, date }, "05 43e8 00 01 0000000000000007")]);
+    check(&[(Selector::Moment, "00 08 00 00"), (Selector::DueAt(3, 1000), "03 08 01 43e8 00")]);
+    let moment = Moment { time: 1000, date: None };
+    check(&[
+        (
+            Response::Timed { moment, at: LogIndex(5), keys: Vec::new(), excerpts: Vec::new() },
+            "18 43e8 00 05 00 00",
+        ),
+        (Response::Queued(9), "19 09"),
+    ]);
+    check(&[(Test::Lease, "08"), (Test::Lock { place: Some(9) }, "09 01 09")]);
+    check(&[(Query::AwaitTurn { key: text("k"), wait_ms: 1000, place: None }, "47 01 'k' 43e8 00")]);
+    check(&[(Call::Resume { origin: 1000, outage: 9 }, "48 43e8 09")]);
+}
+
+#[test]
 fn call_and_query_results_match_golden_bytes() {
     check(&decisions());
     check(&outcomes());

@@ -1,7 +1,11 @@
-//! The `AwaitRelease` query.
+//! The queues for named locks.
+
+use haystack_wire::level::Level;
+use haystack_wire::message::client::Decline;
+use haystack_wire::message::data::{Condition, Test};
 
 use super::*;
-use crate::group::lock_queues::HEAD_START;
+use crate::group::lock_queues::ABSENCE_MAX;
 
 impl Leader {
     fn change_lock(&self, seq: u64, action: Action) -> Call {
@@ -15,6 +19,27 @@ impl Leader {
 
     fn await_release(&mut self) -> u64 {
         self.send(&Query::AwaitRelease { key: "a".into(), wait_ms: 2000 })
+    }
+
+    fn queue(&mut self) -> u64 {
+        let id = self.send(&Query::AwaitTurn { key: "a".into(), wait_ms: 2000, place: None });
+        match &self.outcomes[&id] {
+            Outcome::Response(response) if let Response::Queued(place) = **response => place,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn await_turn(&mut self, place: u64, wait_ms: u32) -> u64 {
+        self.send(&Query::AwaitTurn { key: "a".into(), wait_ms, place: Some(place) })
+    }
+
+    fn acquire(&mut self, seq: u64, place: Option<u64>) -> Outcome {
+        let put = Action::Put { value: "owner".into(), expiry: Expiry::After(60_000) };
+        let conditions = [Test::Lock { place }, Test::Absent].map(|test| Condition { key: "a".into(), test });
+        let transaction =
+            Transaction { conditions: conditions.into(), ..Transaction::single("a".into(), put) };
+        let id = self.send(&self.transact(seq, transaction));
+        self.outcomes[&id].clone()
     }
 
     fn woken<const N: usize>(&self, ids: [u64; N]) -> [bool; N] {
@@ -62,6 +87,39 @@ fn an_expiry_wakes_a_waiter_and_one_that_does_not_take_the_lock_is_passed_over()
     leader.settle();
     for expected in [[true, false, false], [true, true, false], [true; 3]] {
         assert_eq!(leader.woken(waiters), expected);
-        leader.pass(HEAD_START.as_millis() as u32);
+        leader.pass(ABSENCE_MAX.as_millis() as u32);
     }
+}
+
+#[test]
+fn a_waiter_keeps_its_place_across_timeouts_until_it_leaves() {
+    let mut leader = Leader::new();
+    leader.alone.group.set_level(Level::LATEST);
+    leader.take_lock(1, 60_000);
+    let places = [(); 3].map(|()| leader.queue());
+    places.into_iter().for_each(|place| _ = leader.await_turn(place, 100));
+    leader.pass(100);
+    let [third, second, first] = [2, 1, 0].map(|at| leader.await_turn(places[at], 2000));
+    leader.await_turn(places[0], 0);
+    assert!(leader.serves(&leader.change_lock(2, Action::Delete)));
+    assert_eq!(leader.woken([first, second, third]), [false, true, false]);
+
+    for place in [None, Some(places[2])] {
+        assert_eq!(leader.acquire(3, place), Outcome::Refused(Refusal::Declined(Decline::Contended)));
+    }
+    leader.acquire(3, Some(places[1]));
+    assert!(leader.store().leases().is_locked(b"a"));
+
+    // The holder does not know that its key is gone.
+    assert!(leader.serves(&leader.change_lock(4, Action::Delete)));
+    leader.pass(1000);
+    assert_eq!(leader.woken([third]), [false]);
+}
+
+#[test]
+fn a_lease_needs_its_feature_level() {
+    let mut leader = Leader::new();
+    assert_eq!(leader.acquire(1, None), Outcome::Refused(Refusal::Overloaded));
+    leader.alone.group.set_level(Level::OLDEST);
+    assert_eq!(leader.acquire(1, None), Outcome::Refused(Refusal::Malformed));
 }

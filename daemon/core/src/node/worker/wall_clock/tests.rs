@@ -8,7 +8,7 @@ const PEER: NodeId = NodeId([2; 16]);
 
 fn dates(clocks: &[i64], count: usize) -> [Option<i64>; 3] {
     let readings = Vec::from_iter(clocks.iter().map(|date| Reading { least: *date, most: *date }));
-    let Dates { earliest, latest, attainable } = dates_of(&readings, count);
+    let Dates { earliest, latest, attainable, .. } = dates_of(&readings, count, Some(-2 * DAY));
     [earliest, latest, attainable]
 }
 
@@ -33,11 +33,20 @@ fn a_minority_of_wall_clocks_moves_no_date() {
 }
 
 #[test]
-fn the_latest_date_covers_every_clock_that_may_be_correct() {
+fn the_latest_date_covers_every_clock_that_is_heard_and_may_be_correct() {
     assert_eq!(dates(&[0, 0, 900], 3), [Some(0), Some(900), Some(0)]);
-    assert_eq!(dates(&[0, 0], 3), [Some(0), Some(SECOND), Some(0)]);
-    assert_eq!(dates(&[0, DAY], 3), [Some(0), Some(DAY + SECOND), Some(DAY)]);
+    assert_eq!(dates(&[0, 0], 3), [Some(0); 3]);
+    assert_eq!(dates(&[0, DAY], 3), [Some(0), Some(DAY), Some(DAY)]);
     assert_eq!(dates(&[0], 3), [None; 3]);
+}
+
+#[test]
+fn a_minority_of_clocks_before_the_last_logged_date_has_no_vote() {
+    const PAST: i64 = -3 * DAY;
+    assert_eq!(dates(&[7, PAST], 3)[0], Some(7));
+    assert_eq!(dates(&[7, DAY, PAST], 5)[0], Some(7));
+    assert_eq!(dates(&[PAST, PAST, DAY], 3)[0], Some(PAST));
+    assert_eq!(dates(&[PAST], 3)[0], None);
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod contention;
 mod copies;
 mod costs;
 mod databases;
+mod deadlines;
 mod diagnosis;
 mod errors;
 mod expiry;

@@ -47,25 +47,24 @@ fn a_step_of_the_wall_clocks_does_not_move_an_expiry() {
 
 #[test]
 #[ignore = "tests/run long"]
-fn a_failover_delays_an_expiry_by_at_most_a_heartbeat() {
+fn a_failover_does_not_delay_an_expiry() {
     check_delay(|store| {
         store.kill(0);
-        // In an idle partition, only the next heartbeat tells a follower that the leader's timestamp is decided.
-        100 * MILLIS
+        MILLIS
     });
 }
 
 #[test]
-fn a_split_delays_an_expiry_by_about_a_second() {
+fn a_split_does_not_delay_an_expiry() {
     check_delay(|store| {
         store.split(1);
-        1100 * MILLIS
+        MILLIS
     });
 }
 
 #[test]
 #[ignore = "tests/run long"]
-fn a_restart_delays_an_expiry_by_about_a_second() {
+fn an_outage_delays_an_expiry_by_about_a_second() {
     check_delay(|store| {
         store.restart_all();
         1100 * MILLIS
@@ -73,7 +72,7 @@ fn a_restart_delays_an_expiry_by_about_a_second() {
 }
 
 #[test]
-fn the_margin_for_fast_clocks_is_500_ppm_of_the_time_to_live() {
+fn a_long_time_to_live_has_no_margin() {
     let store = Settings::single(1).start();
     let redis = &mut store.raw(0);
     check(redis, "SET key 1 EX 100", "+OK");
@@ -81,5 +80,5 @@ fn the_margin_for_fast_clocks_is_500_ppm_of_the_time_to_live() {
     store.pass(95 * SECONDS);
     let left_ms: u64 = ask(redis, "PTTL key")[1..].parse().unwrap();
     let margin_ms = ((store.now() - written) / MILLIS + left_ms).saturating_sub(100_000);
-    assert!((42..54).contains(&margin_ms), "{margin_ms} ms after 95 s");
+    assert!(margin_ms <= 1, "{margin_ms} ms after 95 s");
 }

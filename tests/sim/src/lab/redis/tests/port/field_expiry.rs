@@ -34,6 +34,8 @@ fn a_field_is_seen_until_its_deadline_and_not_after_it() {
         ("EXISTS whole", ":1", ":0"),
         ("MULTI; HEXISTS h b; HLEN h; EXEC", "*2 :1 :2", "*2 :1 :1"),
         ("MULTI; HEXISTS whole b; EXISTS whole; EXEC", "*2 :0 :1", "*2 :0 :0"),
+        ("KEYS whol*", "*1 $5 whole", "*0"),
+        ("SET whole 1 NX", "$-1", "+OK"),
     ] {
         // An earlier expiry makes the leader pause, so only the read itself can remove these fields in time.
         check(redis, "DEL h; HSET h b 2; HSETEX early PX 97 FIELDS 1 a 1", ":1");
@@ -49,6 +51,16 @@ fn a_field_is_seen_until_its_deadline_and_not_after_it() {
         store.pass(end + 101 * MILLIS - store.now());
         check(redis, read, after);
     }
+}
+
+#[test]
+fn deleting_the_last_live_field_deletes_the_hash() {
+    let store = Store::start();
+    let redis = &mut store.raw(0);
+    check(redis, "HSET h kept 1; HSETEX early PX 197 FIELDS 1 a 1", ":1");
+    set_fields(redis, "h", 200, 0..600);
+    store.pass(201 * MILLIS);
+    check(redis, "MULTI; HDEL h kept; EXISTS h; EXEC", "*2 :1 :0");
 }
 
 #[test]
@@ -160,14 +172,16 @@ fn a_full_store_renews_removes_and_expires_deadlines() {
 
 #[test]
 fn expired_fields_are_notified_and_the_last_one_deletes_its_key() {
-    let store = Settings::single(1).start();
-    let redis = &mut store.raw(0);
-    let subscriber = &mut store.raw(0);
-    check(redis, "HSETEX h PX 3000 FIELDS 2 a 1 b 1; HPEXPIRE h 3100 FIELDS 1 b", "*1 :1");
-    check(redis, "CONFIG SET notify-keyspace-events Kgx", "+OK");
-    ask(subscriber, "SUBSCRIBE __keyspace@0__:h");
-    for event in ["hexpired", "hexpired", "del"] {
-        assert_eq!(read(subscriber).rsplit(' ').next(), Some(event));
+    for classes in ["Kgx", "Kgh", "Kghx"] {
+        let store = Settings::single(1).start();
+        let redis = &mut store.raw(0);
+        let subscriber = &mut store.raw(0);
+        check(redis, "HSETEX h PX 3000 FIELDS 2 a 1 b 1; HPEXPIRE h 3100 FIELDS 1 b", "*1 :1");
+        check(redis, &format!("CONFIG SET notify-keyspace-events {classes}"), "+OK");
+        ask(subscriber, "SUBSCRIBE __keyspace@0__:h");
+        for event in ["hexpired", "hexpired", "del"] {
+            assert_eq!(read(subscriber).rsplit(' ').next(), Some(event), "{classes}");
+        }
     }
 }
 
@@ -226,7 +240,6 @@ fn a_mass_expiry_in_many_hashes_delays_no_client() {
 
 #[test]
 #[ignore = "tests/run simulations"]
-#[should_panic(expected = "known fault: a script sees expired fields")]
 fn a_script_sees_no_expired_field_however_many_are_due() {
     let store = Settings { partitions: 1, is_durable: false, ..Settings::default() }.start();
     let redis = &mut store.raw(0);
@@ -236,9 +249,35 @@ fn a_script_sees_no_expired_field_however_many_are_due() {
         set_fields(redis, "h", (due - store.now()) / MILLIS, first..first + 2000);
     }
     store.pass(due + 100 * MILLIS - store.now());
-    let reply = ask(redis, r#"EVAL "return redis.call('HLEN', KEYS[1])" 1 h"#);
-    assert!(reply.starts_with(':'), "{reply}");
-    assert!(reply == ":1", "known fault: a script sees expired fields, and counts {reply}");
+    check(redis, r#"EVAL "return redis.call('HGET', KEYS[1], 'f' .. 39999)" 1 h"#, "$-1");
+    check(redis, r#"EVAL "return redis.call('HLEN', KEYS[1])" 1 h"#, ":1");
+}
+
+#[test]
+#[ignore = "tests/run long"]
+fn no_read_sees_an_expired_field_of_a_hash_that_is_always_latched() {
+    const FIELDS: u64 = 20;
+    let store = Settings { is_durable: false, ..Settings::default() }.start();
+    let redis = &mut store.raw(0);
+    check(redis, "HSET {a} kept 0", ":1");
+    let due = Vec::from_iter((0..FIELDS).map(|at| {
+        set_fields(redis, "{a}", 200 + 10 * at, at as usize..at as usize + 1);
+        store.now() + (201 + 10 * at) * MILLIS
+    }));
+    store.concurrently(7, async |client| {
+        let mut redis = store.raw(client % 3);
+        for (at, due) in due.iter().enumerate() {
+            while store.now() < *due {
+                // Transactions across partitions share no commit.
+                let other = TAGS[client % TAGS.len()].to_owned() + "other";
+                for words in [&["MULTI"][..], &["HINCRBY", "{a}", "kept", "1"], &["INCR", &other], &["EXEC"]]
+                {
+                    call(&mut redis, words).await;
+                }
+            }
+            assert_eq!(call(&mut redis, &["HGET", "{a}", &format!("f{at}")]).await.line, "$-1");
+        }
+    });
 }
 
 #[test]
@@ -302,21 +341,12 @@ fn a_mass_expiry_in_one_hash_does_not_hold_up_another() {
     assert!((2..4000).contains(&expired_fields(&store)), "{}", expired_fields(&store));
 }
 
+/// The schedule removes fields only ten times per second.
 #[test]
 #[ignore = "tests/run long"]
-fn watch_succeeds_on_a_hash_whose_fields_expire_steadily() {
-    let longest = longest_time_without_a_commit();
-    assert!(longest < 1200 * MILLIS, "no commit for {longest} ns");
-}
-
-/// The schedule removes fields only ten times per second. If that fails a commit, transactions take latches for a second.
-/// Each latch removes the due fields, and so fails its own `WATCH`.
-#[test]
-#[ignore = "tests/run long"]
-#[should_panic(expected = "known fault: expiring fields starve a WATCH")]
 fn only_the_schedule_fails_a_watch_on_a_hash_whose_fields_expire_steadily() {
     let longest = longest_time_without_a_commit();
-    assert!(longest < 100 * MILLIS, "known fault: expiring fields starve a WATCH for {longest} ns");
+    assert!(longest < 100 * MILLIS, "no commit for {longest} ns");
 }
 
 /// Repeats a transaction with `WATCH` on a hash, in which a field is due within every attempt.

@@ -23,6 +23,7 @@ use crate::quorum::is_serving;
 use crate::redis::Driver;
 use crate::scenario::gateways::Gateways;
 use crate::scenario::shape::{Joiner, Provisioning};
+use crate::scenario::wall_clocks::WallClocks;
 use crate::scenario::{Addressing, MILLIS, Scenario};
 use crate::world::World;
 use crate::world::host::Process;
@@ -110,6 +111,7 @@ impl Settings {
             storage.limits = StorageLimits { segment: 1 << 20, batch: 256 << 10, ..StorageLimits::default() };
         }
         scenario.sealed = self.is_durable;
+        scenario.wall_clocks = Some(WallClocks::default());
         scenario.addressing = Addressing::Loopback;
         scenario.network.mtu = usize::MAX;
         scenario.session_ttl = Duration::from_secs(900);
