@@ -32,7 +32,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use haystack_wire::level::Feature;
 
 use crate::check::Check;
 use crate::check::excuses::Excuses;
@@ -56,8 +55,8 @@ pub(crate) struct Observed {
     pub(crate) watches: Vec<watches::Watch>,
     mirrors: Vec<Mirror>,
     tenures: Vec<locks::Tenure>,
-    /// Whether locks have leases, so that their keys may be deleted.
-    pub(crate) has_leases: bool,
+    /// Whether the run has had leases, fair queues and exact deadlines from its start.
+    pub(crate) began_finalized: bool,
     /// The times in which a living service was found unregistered.
     absences: Vec<Range<u64>>,
     /// The keys of the expiry workload, in the order of their creation.
@@ -86,7 +85,7 @@ impl Observed {
         expiry::check_lateness(&of(Workload::Expiry), excuses)?;
         listings::check(&of(Workload::Listings), &self.listings)?;
         locks::check(&self.tenures, &clocks)?;
-        if scenario.starts_with(Feature::Leases) {
+        if self.began_finalized {
             locks::check_order(&self.tenures, excuses)?;
         }
         registrations::check(&self.absences, excuses)?;

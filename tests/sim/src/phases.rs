@@ -17,6 +17,7 @@ pub(crate) mod bootstrap;
 mod deadlines;
 pub(crate) mod distant_backup;
 pub(crate) mod handovers;
+pub(crate) mod interruptions;
 mod leases;
 mod membership;
 pub(crate) mod outages;

@@ -11,7 +11,7 @@ use crate::check::{Check, Property, Violation, ensure};
 use crate::clock::time;
 use crate::cluster::Cluster;
 use crate::features::Feature;
-use crate::phases::outages::run_outages;
+use crate::phases::interruptions::run_interruptions;
 use crate::phases::recovery::recover_lost;
 use crate::phases::restore::restore_backup;
 use crate::phases::run_phases;
@@ -130,7 +130,7 @@ fn run_once(seed: u64, options: &Options) -> Report {
         let mut course = run_phases(&mut sim, until);
         // A cluster that is short of memory need not recover, and outages begin with a healed one.
         if course.is_ok() && options.until.is_none() && sim.world.scenario.memory_limit.is_none() {
-            course = run_outages(&mut sim);
+            course = run_interruptions(&mut sim);
         }
         // Prefer reporting a wrong answer over the liveness violation that it may have caused.
         if course.as_ref().err().is_none_or(|violation| violation.property == Property::Live) {
@@ -139,8 +139,7 @@ fn run_once(seed: u64, options: &Options) -> Report {
             sim.world.record.redis.borrow().check()?;
             let Record { redis, references, excuses, .. } = &sim.world.record;
             redis.borrow().check_mirrors(references, excuses)?;
-            let clocks = sim.world.record.observed.borrow().clocks(&sim.world.scenario);
-            redis.borrow().check_expiry(&sim.world.scenario, &clocks, excuses)?;
+            redis.borrow().check_expiry(&sim.world.scenario, &sim.world.record.observed.borrow(), excuses)?;
         }
         course?;
         check_history(&sim.world, &mut searches)?;

@@ -236,16 +236,15 @@ fn draw_crowded_hosts(seed: u64) -> u64 {
 }
 
 impl Scenario {
-    /// Whether the cluster has a feature from the start.
-    pub(crate) fn starts_with(&self, feature: haystack_wire::level::Feature) -> bool {
-        self.first_level.is_none_or(|level| level.has(feature))
+    /// Whether the cluster has the latest feature level, or gets it at once. An upgrade changes the answer.
+    pub(crate) fn is_finalized(&self) -> bool {
+        self.previous_release.is_empty() && self.first_level.is_none_or(|level| level == Level::LATEST)
     }
 
     /// See [`Excuses::handover_loss`](crate::check::excuses::Excuses::handover_loss). In the previous release, a replica counts
     /// from when it learns of a decision.
     pub(crate) fn handover_loss(&self) -> u64 {
-        let notice =
-            if self.starts_with(haystack_wire::level::Feature::ExactDeadlines) { 0 } else { 100 * MILLIS };
+        let notice = if self.is_finalized() { 0 } else { 100 * MILLIS };
         2 * self.network.link_delay.1.as_nanos() as u64 + notice
     }
 

@@ -134,7 +134,7 @@ impl World {
         let mut record = Record { keys, ..Record::default() };
         record.excuses.drift = scenario.drift;
         record.excuses.handover_loss = scenario.handover_loss();
-        record.observed.borrow_mut().has_leases = scenario.starts_with(haystack_wire::level::Feature::Leases);
+        record.observed.borrow_mut().began_finalized = scenario.is_finalized();
         record.journal.is_waived = !scenario.previous_release.is_empty();
         let mut net = Network::new(seed, scenario.network.healthy());
         net.connect(hosts.len(), |_, _| true);

@@ -305,6 +305,12 @@ fn fewest_differences<'a>(file: &'a File, commits: &'a [Commit]) -> BTreeSet<&'a
             };
             let item = state.entry(key).or_default();
             *item = change.applied_to(item.take());
+            // A time to live may start up to a second after its entry.
+            if let Some(Item { ttl_ms: Some(ms), .. }) = item
+                && change.expiry().is_some_and(|expiry| expiry.start().is_some())
+            {
+                *ms += 1_000;
+            }
             let is_same = match (file.items.get(key), item) {
                 (Some(saved), Some(item)) => {
                     saved.value == item.value

@@ -97,7 +97,7 @@ pub(super) async fn work(mut io: Io) -> Check {
 /// Deletes the key of the last lock now and then. Its holder does not test that key before it writes.
 pub(super) async fn delete(mut io: Io) -> Check {
     let name = format!("{PREFIX}{}", LOCKS - 1).into();
-    while io.think().await && io.observed().has_leases {
+    while io.think().await && io.observed().began_finalized {
         let pause = io.dice.wait(2 * SECONDS).min(3 * SECONDS);
         io.sleep(pause).await;
         if io.run(Locks, calls::all([op(&name, Action::Delete)])).await?.then().is_some() {

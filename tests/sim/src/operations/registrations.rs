@@ -20,7 +20,7 @@ const TTL: u64 = 6 * SECONDS;
 const ABSENCE_MAX: u64 = SECONDS;
 
 pub(crate) fn key(number: u64) -> Bytes {
-    format!("g/{number}").into()
+    format!("x/{number}").into()
 }
 
 /// Makes a registration's first attempt.

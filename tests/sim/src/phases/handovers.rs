@@ -2,7 +2,6 @@
 
 use haystack_kit::Dice;
 use haystack_wire::ids::GroupId;
-use haystack_wire::level::Feature;
 
 use super::outages::{CLOCKS_KNOWN_WITHIN, exists, has_minorities, partition_leaders};
 use super::restore_power;
@@ -67,7 +66,7 @@ fn split(world: &mut World, group: GroupId) {
 
 /// Replaces one leader after another, and splits a partition, if the cluster can do so without losing a majority.
 pub(crate) fn play(sim: &mut Cluster, dice: &mut Dice) -> Check {
-    if !has_minorities(&sim.world) || !sim.world.scenario.starts_with(Feature::ExactDeadlines) {
+    if !has_minorities(&sim.world) || !sim.world.scenario.is_finalized() {
         return Ok(());
     }
     sim.pass(CLOCKS_KNOWN_WITHIN)?;

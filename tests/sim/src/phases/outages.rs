@@ -10,7 +10,6 @@ use bytes::Bytes;
 use haystack_client::core::data::Standing;
 use haystack_core::group::Group;
 use haystack_kit::Dice;
-use haystack_wire::level::Feature;
 
 use super::restore_power;
 use super::workloads::{are_users_idle, check_operations, user_at};
@@ -18,15 +17,12 @@ use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
 use crate::operations::io::Io;
 use crate::operations::{expiry, registrations};
-use crate::quorum::{are_all_live, has_leaders};
-use crate::redis::Health;
+use crate::quorum::has_leaders;
 use crate::scenario::operations::Workload;
-use crate::scenario::wall_clocks::{START_MS, WallClocks, draw_error};
+use crate::scenario::wall_clocks::{WallClocks, draw_error};
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
 
-/// The outages of a random run. Each also shows whether the one before has left a correct origin.
-const OUTAGES: usize = 3;
 /// The times to live of an outage's keys, in percent of its length.
 const TTL_PERCENTS: [u64; 12] = [5, 10, 15, 20, 25, 50, 75, 90, 105, 130, 180, 1000];
 /// The time by which hosts that start together may differ.
@@ -151,7 +147,7 @@ impl Outage {
     }
 
     /// Draws an outage of a healed cluster, after which one wall clock may be wrong.
-    fn draw(world: &World, dice: &mut Dice) -> Self {
+    pub(super) fn draw(world: &World, dice: &mut Dice) -> Self {
         let length = dice.range(4, 12) * SECONDS;
         let hosts = running_hosts(world);
         let suspect = dice.pick(&partition_leaders(world)).unwrap_or(hosts[0]);
@@ -188,7 +184,7 @@ impl Outage {
         let skew_ms = scenario.wall_clocks.as_ref().map_or(0, WallClocks::skew_ms);
         let drift = length / 1_000_000 * u64::from(scenario.drift);
         let delay_max = OUTAGE_LATENESS_MAX + skew_ms * MILLIS + transit_time(world) + drift;
-        let has_service = scenario.starts_with(Feature::Leases) && scenario.caches.is_empty();
+        let has_service = scenario.is_finalized() && scenario.caches.is_empty();
         Self { length, errors, startup, delay_max: is_measurable.then_some(delay_max), has_service }
     }
 }
@@ -238,7 +234,7 @@ pub(super) fn has_minorities(world: &World) -> bool {
 }
 
 /// Suspends all hosts or one leader, with their monotonic clocks. Their next time stamps are behind the wall clocks.
-fn suspend(sim: &mut Cluster, dice: &mut Dice) -> Check {
+pub(super) fn suspend(sim: &mut Cluster, dice: &mut Dice) -> Check {
     let leader = dice.pick(&partition_leaders(&sim.world)).filter(|_| dice.chance(300_000));
     let is_replaceable = leader.is_some() && has_minorities(&sim.world);
     let length =
@@ -279,34 +275,4 @@ fn write_keys(sim: &mut Cluster, length: u64) -> Result<Vec<(Bytes, u64)>, Viola
     sim.step_until(SECONDS, are_users_idle)?;
     sim.await_state("the keys are written before an outage", are_users_idle)?;
     Ok(keys.take())
-}
-
-/// Ends a random run with outages, if it has drawn them and its cluster can survive them.
-pub(crate) fn run_outages(sim: &mut Cluster) -> Check {
-    if !sim.world.scenario.wall_clocks.as_ref().is_some_and(|clocks| clocks.has_outages) {
-        return Ok(());
-    }
-    let is_ready = sim.world.nodes().all(|(_, node)| node.id().is_durable());
-    if !is_ready || !are_all_live(&sim.world) {
-        return Ok(());
-    }
-    sim.world.record.excuses.healthy.end = sim.world.now();
-    sim.world.record.redis.borrow_mut().health = Health::default();
-    let mut dice = sim.world.dice.fork();
-    super::handovers::play(sim, &mut dice)?;
-    // All hosts may boot in 1970 once. Neither that outage nor the next can then be measured.
-    let is_unset_once = dice.chance(200_000);
-    for number in 0..OUTAGES {
-        sim.pass(CLOCKS_KNOWN_WITHIN)?;
-        let mut outage = Outage::draw(&sim.world, &mut dice);
-        if is_unset_once && number == 0 {
-            outage.errors = Vec::from_iter(sim.world.daemons().map(|at| (at, -START_MS)));
-        }
-        outage.delay_max = outage.delay_max.filter(|_| !is_unset_once || number > 1);
-        if dice.chance(600_000) {
-            suspend(sim, &mut dice)?;
-        }
-        outage.play(sim)?;
-    }
-    Ok(())
 }

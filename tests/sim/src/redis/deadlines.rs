@@ -2,19 +2,15 @@
 //!
 //! The client knows each deadline from its own request, in true time. It gives a key up after an unknown outcome.
 
-use std::ops::Range;
-
 use haystack_resp::Reply;
-use haystack_wire::level::Feature;
 
 use super::call::WriteOutcome;
 use super::connection::{Connection, command, script};
 use super::replies::{fate, unexpected};
+use super::sightings::Life;
 use super::units;
-use crate::check::excuses::Excuses;
-use crate::check::{Check, Violation, ensure};
-use crate::operations::Clocks;
-use crate::scenario::{MILLIS, Scenario};
+use crate::check::{Check, Violation};
+use crate::scenario::MILLIS;
 
 /// Writes a key again with the time that it has left, as rate limiters do.
 const WRITE_BACK: &str = "local left = redis.call('PTTL', KEYS[1])
@@ -22,20 +18,6 @@ if left > 0 then redis.call('SET', KEYS[1], 1, 'PX', left) end
 return left";
 /// The most uses of one key.
 const USES_MAX: usize = 60;
-
-/// What a client has seen of one key.
-#[derive(Debug)]
-pub(super) struct Life {
-    ttl_ms: u64,
-    /// The request that has created the key.
-    created: Range<u64>,
-    /// The start of the last request that has found it.
-    found: u64,
-    /// The end of the request that has missed it.
-    missed: Option<u64>,
-    /// The time that its renames have taken.
-    renaming: u64,
-}
 
 pub(super) async fn work(mut io: Connection) -> Check {
     let prefix = io.enter_key_space().await?;
@@ -78,25 +60,5 @@ async fn use_key(io: &mut Connection, key: &str, renamed: Option<&str>) -> Resul
         Reply::Integer(-2) => Ok(Some(false)),
         Reply::Integer(0..) | Reply::Status(_) => Ok(Some(true)),
         reply => Err(unexpected(&reply)),
-    }
-}
-
-impl Life {
-    pub(super) fn check(&self, scenario: &Scenario, clocks: &Clocks, excuses: &Excuses) -> Check {
-        // Only exact clocks relate two partitions exactly.
-        let wall_clocks = scenario.wall_clocks.as_ref();
-        let are_exact =
-            clocks.are_exact() && wall_clocks.is_some_and(|it| it.skew_ms() == 0 && it.wrong.is_empty());
-        let shift = if are_exact { 0 } else { 2 * self.renaming };
-        // A deadline that is written again may move within its millisecond.
-        let is_early =
-            |end| clocks.may_count(self.created.start, end) + shift + MILLIS < self.ttl_ms * MILLIS;
-        ensure!(!self.missed.is_some_and(is_early), Expiry, "a key has expired early: {self:?}");
-        let life = self.created.end..self.found;
-        let is_late = scenario.starts_with(Feature::ExactDeadlines)
-            && !excuses.has_fault(&life)
-            && excuses.is_overdue(&life, self.ttl_ms + shift.div_ceil(MILLIS));
-        ensure!(!is_late, Expiry, "its uses have prolonged a key: {self:?}");
-        Ok(())
     }
 }

@@ -11,13 +11,13 @@ use super::health::Health;
 use super::histories::{
     caches, changes, dependencies, flushes, functions, groups, listings, messages, models, queues, wakeups,
 };
-use super::sightings::Sighting;
+use super::sightings::{Life, Sighting};
 use crate::check::excuses::Excuses;
 use crate::check::model::{Commit, Eviction};
 use crate::check::references::ReferenceLogs;
 use crate::check::{Check, ensure, mirrors};
 use crate::coverage::Coverage;
-use crate::operations::Clocks;
+use crate::operations::Observed;
 use crate::scenario::Scenario;
 use crate::scenario::gateways::POLICY_DATABASE;
 
@@ -78,7 +78,7 @@ pub(crate) struct Ledger {
     pub(super) scans: Vec<Scan>,
     pub(super) watchers: Vec<changes::Watcher>,
     pub(super) sightings: Vec<Sighting>,
-    pub(super) lives: Vec<super::deadlines::Life>,
+    pub(super) lives: Vec<Life>,
     pub(crate) health: Health,
     /// The keys that clients cache.
     pub(super) cached: Vec<caches::Key>,
@@ -210,8 +210,8 @@ impl Ledger {
         mirrors::check(self.watchers.iter().map(|watcher| &watcher.mirror), references, excuses)
     }
 
-    pub(crate) fn check_expiry(&self, scenario: &Scenario, clocks: &Clocks, excuses: &Excuses) -> Check {
-        self.lives.iter().try_for_each(|life| life.check(scenario, clocks, excuses))?;
+    pub(crate) fn check_expiry(&self, scenario: &Scenario, observed: &Observed, excuses: &Excuses) -> Check {
+        self.lives.iter().try_for_each(|life| life.check(scenario, observed, excuses))?;
         self.sightings.iter().try_for_each(|sighting| sighting.check(excuses))
     }
 

@@ -1,9 +1,11 @@
-//! Bounds how late a hash field may be seen.
+//! Bounds how long keys and hash fields may be seen.
 
 use std::ops::Range;
 
 use crate::check::excuses::Excuses;
 use crate::check::{Check, ensure};
+use crate::operations::Observed;
+use crate::scenario::{MILLIS, Scenario};
 
 /// A read that found a field with a time to live.
 #[derive(Debug)]
@@ -26,10 +28,49 @@ impl Sighting {
     }
 }
 
+/// What a client has seen of one key.
+#[derive(Debug)]
+pub(super) struct Life {
+    pub(super) ttl_ms: u64,
+    /// The request that has created the key.
+    pub(super) created: Range<u64>,
+    /// The start of the last request that has found it.
+    pub(super) found: u64,
+    /// The end of the request that has missed it.
+    pub(super) missed: Option<u64>,
+    /// The time that its renames have taken.
+    pub(super) renaming: u64,
+}
+
+impl Life {
+    pub(super) fn check(&self, scenario: &Scenario, observed: &Observed, excuses: &Excuses) -> Check {
+        let clocks = observed.clocks(scenario);
+        // Only exact clocks relate two partitions exactly.
+        let wall_clocks = scenario.wall_clocks.as_ref();
+        let are_exact =
+            clocks.are_exact() && wall_clocks.is_some_and(|it| it.skew_ms() == 0 && it.wrong.is_empty());
+        let shift = if are_exact { 0 } else { 2 * self.renaming };
+        // A deadline that is written again may move within its millisecond.
+        let is_early =
+            |end| clocks.may_count(self.created.start, end) + shift + MILLIS < self.ttl_ms * MILLIS;
+        let may_be_evicted = !scenario.caches.is_empty();
+        ensure!(
+            may_be_evicted || !self.missed.is_some_and(is_early),
+            Expiry,
+            "a key has expired early: {self:?}"
+        );
+        let life = self.created.end..self.found;
+        let is_late = observed.began_finalized
+            && !excuses.has_fault(&life)
+            && excuses.is_overdue(&life, self.ttl_ms + shift.div_ceil(MILLIS));
+        ensure!(!is_late, Expiry, "its uses have prolonged a key: {self:?}");
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenario::MILLIS;
 
     #[test]
     fn a_field_that_outlives_its_deadline_needs_a_fault() {

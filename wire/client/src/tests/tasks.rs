@@ -333,8 +333,8 @@ fn a_lock_waiter_retries_only_when_it_is_woken_or_the_lock_expires() {
     let woken = |positions: &[u32]| Ok(Answer::Response(Response::Woken(positions.to_vec())));
     let mut lock = Locking::new(true);
     lock.expect(0, "acquire", found("other", Some(60_000)));
-    lock.expect(5, "await", Ok(Answer::Response(Response::Queued(7))));
-    lock.expect(10, "await", woken(&[]));
+    lock.expect(10, "await", Ok(Answer::Response(Response::Queued(7))));
+    lock.expect(20, "await", woken(&[]));
     lock.expect(2010, "await", woken(&[0]));
     lock.expect(2020, "acquire", found("third", Some(500)));
     let (tag, request) = lock.0.poll_request(&lock.1, at(2030)).unwrap();

@@ -282,3 +282,14 @@ fn a_refusal_names_what_is_missing() {
     ];
     assert_eq!(lab.ask_all(b"", &bodies), denials.map(denied));
 }
+
+#[test]
+fn only_a_writer_can_hold_a_place_in_the_queue_of_a_lock() {
+    let mut lab = Lab::start();
+    let key = stored(0, "lock");
+    for (letters, is_forbidden) in [("r", true), ("rw", false)] {
+        lab.connect(&lab.shared_key(letters), 0);
+        let outcome = lab.ask(&key, command(&Query::AwaitTurn { key: key.clone(), wait_ms: 0, place: None }));
+        assert_eq!(outcome == Outcome::Refused(Refusal::Forbidden), is_forbidden, "{outcome:?}");
+    }
+}

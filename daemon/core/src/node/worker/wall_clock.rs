@@ -280,7 +280,7 @@ impl Worker {
         let latest = voters.latest.zip(heard.latest).map(|(a, b)| a.max(b));
         // Logged dates disqualify earlier clocks, so a majority must have nearly reached them. One clock that is ahead could
         // otherwise outvote a correct one while the third host is down.
-        let latest = latest.filter(|latest| earliest.is_some_and(|earliest| latest - earliest <= SPREAD_MAX));
+        let latest = latest.filter(|latest| heard.earliest.is_some_and(|date| latest - date <= SPREAD_MAX));
         mutate!(self.config, OwnClockEndsOutage => let earliest = self.wall_clock.of_self().map(|own| own.least));
         mutate!(self.config, OwnClockSetsOrigin => let latest = self.wall_clock.of_self().map(|own| own.most));
         let (is_dirty, ignored) = group.set_dates(now, Dates { earliest, latest, best, ..voters });
