@@ -168,6 +168,7 @@ table! {
         _ => once(outages::reboots_with_a_clock_ahead),
         PastClockVotes => once(outages::reboots_with_a_clock_behind),
         LeasesAgeInOutage => once(outages::a_registration_across_outages),
+        _ => once(outages::a_registration_across_a_stall),
         _ => over_seeds(outages::deadlines_through_handovers),
         _ => once(outages::a_reboot_whose_last_clock_decides),
         _ => once(outages::an_outage_that_is_measured_too_late),

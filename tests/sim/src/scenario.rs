@@ -236,7 +236,7 @@ fn draw_crowded_hosts(seed: u64) -> u64 {
 }
 
 impl Scenario {
-    /// Whether the cluster has the latest feature level, or gets it at once. An upgrade changes the answer.
+    /// Whether the cluster begins at the latest feature level. Valid until the storm upgrades its hosts.
     pub(crate) fn is_finalized(&self) -> bool {
         self.previous_release.is_empty() && self.first_level.is_none_or(|level| level == Level::LATEST)
     }

@@ -2,7 +2,8 @@
 //!
 //! It proposes `ExpireFields` entries on these occasions:
 //!
-//! - The [`Expirer`] follows the schedule, at the pace at which the node frees expired keys. It skips reserved and locked keys.
+//! - The [`Expirer`] follows the schedule, at the pace at which the node frees expired keys. It skips reserved, locked and
+//!   [`watched`] keys.
 //! - A key is [handed over](Expirer::hand_over) to a latch or a lock. A contended key is free at no other time.
 //! - A read [waits](super::blocked) for the removal of the due fields that it [would show](awaited).
 //! - A write or a listing meets a hash that has [only due fields](emptied), and must find it absent.
@@ -12,7 +13,7 @@
 //! expire. Other readers wait for the next handover.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,8 +34,12 @@ const ENTRY_FIELDS: u64 = EXPIRED_FIELDS_MAX as u64;
 const PREVIEWED_FIELDS_MAX: u64 = 16 * ENTRY_FIELDS;
 /// An entry takes no further hash once its keys have this many bytes, so that its changes fit in one reply to a watcher.
 const KEY_BYTES_MAX: usize = 64 << 10;
-/// The pause after a pass that has left nothing due. Hashes keep their versions meanwhile, so that `WATCH` can succeed.
+/// The pause after a pass that has left nothing due. Hashes keep their versions meanwhile, so that transactions can commit.
 const PAUSE: Duration = Duration::from_millis(100);
+/// How long the schedule leaves a [`watched`] hash alone.
+const WATCH_TIME: Duration = Duration::from_secs(1);
+/// The most hashes that it does so for at once.
+const WATCHED_MAX: usize = 1024;
 /// A pause ends early once this many deadlines have been set.
 const PAUSED_DEADLINES_MAX: u64 = 16 * ENTRY_FIELDS;
 /// A field is overdue this many microseconds after its deadline. The schedule alone would have removed it by then.
@@ -118,6 +123,22 @@ struct Shown<'a> {
     due_at: Option<u64>,
 }
 
+/// The keys of which a transaction's read asks for nothing but the version, as `WATCH` does. The transaction fails if that
+/// changes, so their due fields are removed before the read, and others not for a while.
+fn watched(target: &Target) -> impl Iterator<Item = (u32, &Bytes)> {
+    let (keys, selectors) = match target {
+        Target::Fetch(keys, selectors) if selectors.last() == Some(&Selector::Moment) => {
+            (&keys[..], &selectors[..])
+        }
+        _ => (&[][..], &[][..]),
+    };
+    let selected = BTreeSet::from_iter(selectors.iter().filter_map(Selector::key));
+    (0..)
+        .zip(keys)
+        .filter(move |(at, it)| !it.needs_value && !selected.contains(at))
+        .map(|(at, it)| (at, &it.key))
+}
+
 /// The fields that must be removed before a read at `time` is served.
 #[cold]
 pub(super) fn awaited(store: &Store, target: &Target, time: u64) -> Vec<DueFields> {
@@ -148,6 +169,7 @@ pub(super) fn awaited(store: &Store, target: &Target, time: u64) -> Vec<DueField
             }
         }
     }
+    watched(target).for_each(|(at, _)| shown.entry(at).or_default().previews = true);
     let fields = store.fields();
     let mut awaited = Vec::new();
     for (at, key) in (0..).zip(target.keys()) {
@@ -203,6 +225,8 @@ pub(super) struct Expirer {
     credit: u64,
     /// [`Store::field_deadlines_set`] as far as it is credited.
     deadlines_set: u64,
+    /// Until when each [`watched`] hash is left alone, by the checksum of its key. A collision only delays a removal.
+    watched: BTreeMap<u32, Instant>,
 }
 
 impl Expirer {
@@ -214,6 +238,26 @@ impl Expirer {
         let is_ready = replica.timed_store().is_some() && replica.broadcast.applied() >= self.end;
         let may_pause = store.field_deadlines_set().saturating_sub(self.deadlines_set) < PAUSED_DEADLINES_MAX;
         is_ready.then(|| if may_pause { due.max(self.paused_until) } else { due })
+    }
+
+    /// Notes the hashes that a read has [`watched`]. A backlog that the read does not wait for is left to the schedule.
+    pub(super) fn note_watches(&mut self, now: Instant, store: &Store, target: &Target, time: u64) {
+        for (_, key) in watched(target) {
+            if store.fields().count_live(key, time).is_some()
+                && store.fields().backlog(key, time) <= PREVIEWED_FIELDS_MAX
+            {
+                if self.watched.len() >= WATCHED_MAX {
+                    self.watched.retain(|_, until| now < *until);
+                }
+                if self.watched.len() < WATCHED_MAX {
+                    self.watched.insert(crc32fast::hash(key), now + WATCH_TIME);
+                }
+            }
+        }
+    }
+
+    fn is_watched(&self, now: Instant, key: &[u8]) -> bool {
+        self.watched.get(&crc32fast::hash(key)).is_some_and(|until| now < *until)
     }
 
     /// Credits the deadlines that were set since the last call. Those from before a backlog count little, or a mass expiry
@@ -256,7 +300,8 @@ impl Expirer {
         while room > 0
             && let Some(key) = self.queue.pop()
         {
-            let backlog = if is_reserved(&key) { 0 } else { store.fields().backlog(&key, time) };
+            let is_spared = is_reserved(&key) || self.is_watched(now, &key);
+            let backlog = if is_spared { 0 } else { store.fields().backlog(&key, time) };
             let share = (room / (self.queue.len() as u64 + 1)).max(SHARE_MIN).min(room).min(backlog);
             // An entry removes fewer fields than it is asked to if they are long, which only their lateness reveals.
             self.has_rest |=
@@ -273,7 +318,7 @@ impl Expirer {
     }
 
     /// Proposes to remove the due fields of keys that are about to be reserved or locked, if the schedule has fallen
-    /// behind on them. Removing any sooner would fail each `WATCH`. The caller must make the writer follow these entries.
+    /// behind on them. The caller must make the writer follow these entries.
     pub(super) fn hand_over(&mut self, cx: &mut Context<'_>, keys: &[Bytes]) {
         let Some(store) = cx.replica.store().filter(|store| store.fields().is_any_scheduled()) else {
             return;
@@ -283,7 +328,8 @@ impl Expirer {
             *backlog >= ENTRY_FIELDS
                 || *backlog > 0 && store.fields().is_any_due(key, time.saturating_sub(OVERDUE))
         };
-        let late = keys.iter().map(|key| (key, store.fields().backlog(key, time))).filter(is_behind);
+        let unwatched = keys.iter().filter(|key| !self.is_watched(cx.now, key));
+        let late = unwatched.map(|key| (key, store.fields().backlog(key, time))).filter(is_behind);
         let mut shares = Vec::from_iter(late.map(|(key, backlog)| (key.clone(), backlog)));
         if shares.is_empty() {
             return;

@@ -455,7 +455,7 @@ impl Txn {
     fn round(&mut self, cx: &mut Context<'_>, mode: Mode, mut wants: Wants) -> Round {
         self.rounds += 1;
         self.attempt.began.get_or_insert(cx.now);
-        wants.is_timed = cx.backend.level.read().has(Feature::ExactDeadlines);
+        wants.is_timed = !wants.is_recheck && cx.backend.level.read().has(Feature::ExactDeadlines);
         wants.is_look |= self.inputs.uses.is_recording();
         if self.may_follow(cx) {
             wants.for_each_selection(|key, selection| cx.pipeline.widen(key, selection));

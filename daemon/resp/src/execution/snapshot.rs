@@ -207,6 +207,8 @@ pub(super) struct Wants {
     pub(super) is_look: bool,
     /// Whether the leaders tell their [moments](Moment).
     pub(super) is_timed: bool,
+    /// Whether the round only confirms what earlier ones have read, and so needs no moments.
+    pub(super) is_recheck: bool,
     /// For each key, the time at which an earlier round has found fields that expire. Empty if no key has one.
     due_at: Vec<Option<u64>>,
 }
@@ -214,7 +216,7 @@ pub(super) struct Wants {
 impl Wants {
     pub(super) fn versions_of<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Self {
         let keys = keys.into_iter().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
-        Self { keys, is_look: true, ..Self::default() }
+        Self { keys, is_look: true, is_recheck: true, ..Self::default() }
     }
 
     pub(super) fn for_each_selection(&mut self, mut visit: impl FnMut(&Bytes, &mut Selection)) {

@@ -3,7 +3,7 @@
 use haystack_kit::Dice;
 use haystack_wire::ids::GroupId;
 
-use super::outages::{CLOCKS_KNOWN_WITHIN, exists, has_minorities, partition_leaders};
+use super::outages::{CLOCKS_KNOWN_WITHIN, exists, has_latest_level, has_minorities, partition_leaders};
 use super::restore_power;
 use super::workloads::{are_users_idle, check_operations, user_at};
 use crate::check::excuses::LATENESS_MAX;
@@ -66,7 +66,7 @@ fn split(world: &mut World, group: GroupId) {
 
 /// Replaces one leader after another, and splits a partition, if the cluster can do so without losing a majority.
 pub(crate) fn play(sim: &mut Cluster, dice: &mut Dice) -> Check {
-    if !has_minorities(&sim.world) || !sim.world.scenario.is_finalized() {
+    if !has_minorities(&sim.world) || !has_latest_level(&sim.world) {
         return Ok(());
     }
     sim.pass(CLOCKS_KNOWN_WITHIN)?;

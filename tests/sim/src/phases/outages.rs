@@ -10,6 +10,7 @@ use bytes::Bytes;
 use haystack_client::core::data::Standing;
 use haystack_core::group::Group;
 use haystack_kit::Dice;
+use haystack_wire::level::Level;
 
 use super::restore_power;
 use super::workloads::{are_users_idle, check_operations, user_at};
@@ -184,13 +185,13 @@ impl Outage {
         let skew_ms = scenario.wall_clocks.as_ref().map_or(0, WallClocks::skew_ms);
         let drift = length / 1_000_000 * u64::from(scenario.drift);
         let delay_max = OUTAGE_LATENESS_MAX + skew_ms * MILLIS + transit_time(world) + drift;
-        let has_service = scenario.is_finalized() && scenario.caches.is_empty();
+        let has_service = has_latest_level(world) && scenario.caches.is_empty();
         Self { length, errors, startup, delay_max: is_measurable.then_some(delay_max), has_service }
     }
 }
 
 /// Starts to register a key. The result gets the key, and the time of its request, once that has succeeded.
-fn register(sim: &mut Cluster) -> Rc<RefCell<Option<(Bytes, u64)>>> {
+pub(crate) fn register(sim: &mut Cluster) -> Rc<RefCell<Option<(Bytes, u64)>>> {
     let service = Rc::new(RefCell::new(None));
     let result = Rc::clone(&service);
     user_at(sim, sim.world.auditor()).spawn(false, move |mut io| async move {
@@ -226,6 +227,10 @@ fn fellow_replicas(world: &World, host: usize) -> Vec<usize> {
     let is_shared = |group: &&Group| group.store().is_some() && world.replica(host, group.id()).is_some();
     let others = world.nodes().filter(|(at, _)| *at != host);
     others.flat_map(|(at, node)| node.groups().filter(is_shared).map(move |_| at)).collect()
+}
+
+pub(super) fn has_latest_level(world: &World) -> bool {
+    world.nodes().all(|(_, node)| node.level() == Some(Level::LATEST))
 }
 
 /// Whether one host is a minority in every group.

@@ -41,6 +41,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const OUTAGE_MAX: u64 = 365 * 24 * 3600 * 1_000_000;
 /// A logged origin is this many microseconds later than it must be. It is then rarely logged again.
 const ORIGIN_SLACK: u64 = 50_000;
+/// A leader that gets no dates for this long has been stalled, and could not renew leases either.
+const STALL_MIN: Duration = Duration::from_millis(750);
 /// A leader ignores smaller changes of the date, in microseconds, so that the dates of deadlines stay constant.
 const DATE_STEP_MIN: u64 = 500;
 
@@ -83,6 +85,8 @@ pub(super) struct Term {
     pub(super) date: Option<i64>,
     /// The clock when this leader first served.
     pub(super) start: Option<u64>,
+    /// When this leader was last known to run.
+    ran_at: Option<Instant>,
     /// While the leader waits for wall clocks: when it gives up, and when it looks again.
     wait: Option<(Instant, Instant)>,
 }
@@ -136,7 +140,8 @@ impl Clock {
         (!is_credible).then(|| Duration::from_micros(outage))
     }
 
-    /// Follows rule 1, and logs the outage and the grace for leases with this leader's first stamp. Returns whether it appended an entry.
+    /// Follows rule 1, and logs the outage with this leader's first stamp. That stamp, and the first after a stall, also give
+    /// leases their grace. Returns whether it appended an entry.
     #[inline]
     pub(super) fn log_origin(&mut self, now: Instant, replica: &mut Replica) -> Result<bool, ProposeError> {
         let logged = self.term.origin;
@@ -148,7 +153,8 @@ impl Clock {
         let is_current =
             least.map_or(logged == 0, |least| (least..=least + 2 * ORIGIN_SLACK).contains(&logged));
         let outage = if self.stamped == 0 { self.term.outage } else { 0 };
-        let resumes = self.stamped == 0 && replica.store().is_some_and(|store| store.leases().exist());
+        let has_paused = self.stamped == 0 || self.term.ran_at.is_some_and(|at| at + STALL_MIN <= now);
+        let resumes = has_paused && replica.store().is_some_and(|store| store.leases().exist());
         if is_current && outage == 0 && !resumes {
             return Ok(false);
         }
@@ -158,6 +164,7 @@ impl Clock {
         let call = if resumes { Call::Resume { origin, outage } } else { Call::SetOrigin { origin, outage } };
         self.append(now, replica, &encode_whole(&call))?;
         self.term.origin = origin;
+        self.term.ran_at = self.term.ran_at.and(Some(now));
         Ok(true)
     }
 }
@@ -193,6 +200,7 @@ impl Group {
         // Without deadlines, the origin can wait for the next stamp. If the log is full, the next call tries again.
         let has_logged =
             self.replica.timed_store().is_some() && self.clock.log_origin(now, &mut self.replica) == Ok(true);
+        self.clock.term.ran_at = Some(now);
         (has_logged || was_waiting && !self.awaits_dates(), ignored)
     }
 }

@@ -16,6 +16,9 @@ impl Requests {
     /// Serves or queues a read that comes with no new latch.
     #[inline]
     pub(super) fn serve_read(&mut self, cx: &mut Context<'_>, read: Read, time: u64) {
+        if let Some(store) = cx.replica.store().filter(|store| store.fields().is_any_scheduled()) {
+            self.expirer.note_watches(cx.now, store, &read.target, time);
+        }
         self.blocked.serve_read(cx, &mut self.waiting, read, time, Turn::Other);
     }
 

@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::lab::{self, split};
 use crate::operations::calls::{self, op};
 use crate::operations::expiry;
-use crate::phases::outages::{CLOCKS_KNOWN_WITHIN, Outage, Startup};
+use crate::phases::outages::{CLOCKS_KNOWN_WITHIN, Outage, Startup, register};
 use crate::phases::workloads::{await_watchers, check_operations};
 use crate::phases::{handovers, restore_power};
 use crate::scenario::operations::Workload;
@@ -58,6 +58,25 @@ pub(crate) fn outages_of_a_single_node(mutations: Mutations) -> Check {
 pub(crate) fn a_registration_across_outages(mutations: Mutations) -> Check {
     let sim = &mut start(3, 3, mutations)?;
     (0..2).try_for_each(|_| Outage { length: 8 * SECONDS, has_service: true, ..outage() }.play(sim))
+}
+
+/// The leader and a follower stall for longer than a service's time to live, and the leader then continues its term.
+pub(crate) fn a_registration_across_a_stall(mutations: Mutations) -> Check {
+    let sim = &mut start(3, 3, mutations)?;
+    let service = register(sim);
+    sim.pass(SECONDS)?;
+    let (key, _) = service.take().expect("a healthy cluster registers a service within a second");
+    let leader = sim.world.leading_host();
+    for is_paused in [true, false] {
+        [leader, (leader + 1) % 3].into_iter().for_each(|at| lab::set_paused(sim, at, is_paused));
+        sim.pass(if is_paused { 8 * SECONDS } else { SECONDS })?;
+    }
+    super::spawn(sim, 0, |mut io| async move {
+        let outcome = io.retry(Workload::Locks, expiry::read(&key)).await?;
+        ensure!(outcome.items().flatten().count() > 0, Expiry, "the stall has unregistered {key:?}");
+        Ok(())
+    });
+    super::await_idle(sim, 0)
 }
 
 /// Leaders crash and return, and a partition splits.

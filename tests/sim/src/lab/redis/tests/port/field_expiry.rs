@@ -344,18 +344,20 @@ fn a_mass_expiry_in_one_hash_does_not_hold_up_another() {
 /// The schedule removes fields only ten times per second.
 #[test]
 #[ignore = "tests/run long"]
-fn only_the_schedule_fails_a_watch_on_a_hash_whose_fields_expire_steadily() {
-    let longest = longest_time_without_a_commit();
-    assert!(longest < 100 * MILLIS, "no commit for {longest} ns");
+fn fields_that_expire_steadily_do_not_starve_a_watch() {
+    for pause in [12 * MILLIS, 300 * MILLIS] {
+        let longest = longest_time_without_a_commit(pause);
+        assert!(longest < 100 * MILLIS, "no commit for {longest} ns");
+    }
 }
 
 /// Repeats a transaction with `WATCH` on a hash, in which a field is due within every attempt.
-fn longest_time_without_a_commit() -> u64 {
+fn longest_time_without_a_commit(pause: u64) -> u64 {
     let store = Settings { is_durable: false, ..Settings::single(1) }.start();
     let redis = &mut store.raw(0);
     check(redis, "HSET h kept 0", ":1");
     let start = store.now() + SECONDS;
-    for at in 0..400 {
+    for at in 0..450 {
         set_fields(redis, "h", (start - store.now()) / MILLIS + 6 * at as u64, at..at + 1);
     }
     store.pass(start - store.now());
@@ -363,7 +365,7 @@ fn longest_time_without_a_commit() -> u64 {
     let mut longest = 0;
     while store.now() < start + 2300 * MILLIS {
         check(redis, "WATCH h", "+OK");
-        store.pass(12 * MILLIS);
+        store.pass(pause);
         check(redis, "HGET h kept", "$1 0");
         check(redis, "MULTI; HSET h kept 0", "+QUEUED");
         if ask(redis, "EXEC") != "*-1" {
