@@ -249,8 +249,8 @@ fn a_script_sees_no_expired_field_however_many_are_due() {
         set_fields(redis, "h", (due - store.now()) / MILLIS, first..first + 2000);
     }
     store.pass(due + 100 * MILLIS - store.now());
-    check(redis, r#"EVAL "return redis.call('HGET', KEYS[1], 'f' .. 39999)" 1 h"#, "$-1");
-    check(redis, r#"EVAL "return redis.call('HLEN', KEYS[1])" 1 h"#, ":1");
+    assert_eq!(redis.ask(&["EVAL", "return redis.call('HGET', KEYS[1], 'f' .. 39999)", "1", "h"]), "$-1");
+    assert_eq!(redis.ask(&["EVAL", "return redis.call('HLEN', KEYS[1])", "1", "h"]), ":1");
 }
 
 #[test]
