@@ -397,7 +397,7 @@ table! {
         WaiterLosesPlace => Workload::Combined([Feature::Steady, Feature::Locks]),
         NewcomerTakesLock => Workload::Combined([Feature::Steady, Feature::Locks]),
         DeletionWakesNobody => Workload::Combined([Feature::Steady, Feature::Locks]),
-        LatchShowsDueFields => Workload::Combined([Feature::Steady, Feature::FieldExpiry]),
+        ReadShowsDueFields => Workload::Combined([Feature::Steady, Feature::FieldExpiry]),
         TtlCountsFromCommit => Workload::Combined([Feature::Steady, Feature::FieldExpiry]),
         OtherClocksIgnored => Workload::Combined([Feature::SingleReplicas, Feature::Expiry]),
         LoneClockTrusted => Workload::Combined([Feature::SingleReplicas, Feature::Expiry]),

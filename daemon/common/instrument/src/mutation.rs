@@ -575,8 +575,8 @@ mutations! {
         BlindWriteIgnoresLock,
         /// A hash keeps its version when a field expires.
         FieldExpiryKeepsVersion,
-        /// A read is served the due fields of a latched hash.
-        LatchShowsDueFields,
+        /// A read does not wait for the removal of due fields.
+        ReadShowsDueFields,
         /// A time to live counts from the commit instead of the read.
         TtlCountsFromCommit,
         /// A blind `HSET` keeps the deadline of the field that it overwrites.

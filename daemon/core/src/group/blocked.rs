@@ -226,7 +226,7 @@ impl Blocked {
             cx.replica.store().filter(|_| !cx.replica.is_over()).ok_or(Unserved::Refused(Refusal::NotReady));
         let is_due =
             store.as_ref().is_ok_and(|store| store.fields().next_due().is_some_and(|due| due <= time));
-        mutate!(cx.replica, LatchShowsDueFields => let is_due = is_due && turn != Turn::Holder);
+        mutate!(cx.replica, ReadShowsDueFields => let is_due = false);
         if let Ok(store) = store
             && is_due
             && let hashes = awaited(store, target, time)
