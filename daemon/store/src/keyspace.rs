@@ -97,7 +97,7 @@ impl Keyspace {
             return 0;
         }
         self.rows.memory_of_tables([Table::Schedule, Table::FieldSchedule, Table::Locks, Table::History])
-            + self.rows.memory_of_tables([Table::Leases])
+            + if self.leases().exist() { self.rows.memory_of_tables([Table::Leases]) } else { 0 }
             + self.rows.memory_of_tables(Table::LEVEL_5)
             + self.rows.table(Table::Rows).tree.displaced_bytes()
             + self.locker.reserved()

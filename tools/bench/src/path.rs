@@ -46,7 +46,7 @@ pub(crate) struct Options {
     /// Read instead of writing
     #[structopt(long)]
     get: bool,
-    /// Send this through a Redis gateway instead: set, hset, multi or script. Each client has a gateway of its own
+    /// Send this through a Redis gateway instead: set, set-ex, hset, multi or script. Each client has a gateway of its own
     #[structopt(long, parse(try_from_str = port::workload), conflicts_with = "get")]
     redis: Option<&'static Workload>,
     /// Number of partitions

@@ -147,7 +147,12 @@ impl LockQueues {
     /// The transaction of a command, if clients wait for its first key.
     #[inline]
     fn awaited(&self, command: &Bytes) -> Option<Transaction> {
-        let key = if self.is_empty() { None } else { Call::first_key(command) }?;
+        if self.is_empty() { None } else { self.decode_awaited(command) }
+    }
+
+    #[inline(never)]
+    fn decode_awaited(&self, command: &Bytes) -> Option<Transaction> {
+        let key = Call::first_key(command)?;
         match self.queues.contains_key(key).then(|| decode_whole(command, "call"))? {
             Ok(Call::Execute { transaction, .. }) => Some(transaction),
             _ => None,

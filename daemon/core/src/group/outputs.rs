@@ -3,7 +3,7 @@
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, LogIndex, NodeId};
-use haystack_wire::message::broadcast::{Entry, EntryKind};
+use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::data::unstamp;
 use haystack_wire::message::{PeerMessage, SnapshotId};
@@ -82,7 +82,10 @@ impl Group {
     fn on_broadcast_output(&mut self, now: Instant, output: broadcast::Output, sink: &mut Sink) {
         match output {
             broadcast::Output::Send { to, message } => {
-                if let Some(message) = self.stamp_age_for(now, &message) {
+                // The recipient of these may get time stamps late.
+                if matches!(message, BroadcastMessage::Promise { .. } | BroadcastMessage::Sync { .. })
+                    && let Some(message) = self.stamp_age(now)
+                {
                     sink.push_back(Out::Broadcast { to: to.clone(), message });
                 }
                 let message = PeerMessage::Broadcast { group: self.id(), view: self.view(), message };

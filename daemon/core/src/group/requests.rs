@@ -376,7 +376,9 @@ impl Requests {
         if self.headroom.is_some_and(|headroom| headroom.attainable < 0) {
             cx.clock.trim_history(cx.now, cx.replica);
         }
-        self.delete_emptied_hashes(cx, command);
+        if cx.replica.store().is_some_and(|store| store.fields().is_any_scheduled()) {
+            self.delete_emptied_hashes(cx, command);
+        }
         let verdict = match self.admit(cx, command, options.is_draining) {
             Err(Refusal::Full) if cx.clock.trim_history(cx.now, cx.replica) => Err(Refusal::Overloaded),
             Err(Refusal::Full)

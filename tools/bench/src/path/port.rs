@@ -28,7 +28,6 @@ pub(super) struct Workload {
 const WORKLOADS: &[Workload] = &[
     Workload { name: "set", commands: &[&["SET", KEY, VALUE]], reply_lines: 1 },
     Workload { name: "set-ex", commands: &[&["SET", KEY, VALUE, "EX", "3600"]], reply_lines: 1 },
-    Workload { name: "get", commands: &[&["GET", KEY]], reply_lines: 1 },
     Workload { name: "hset", commands: &[&["HSET", KEY, "field", VALUE]], reply_lines: 1 },
     Workload {
         name: "multi",

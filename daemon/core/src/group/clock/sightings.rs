@@ -9,7 +9,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{LogIndex, NodeId};
 use haystack_wire::level::Feature;
 use haystack_wire::message::PeerMessage;
-use haystack_wire::message::broadcast::{BroadcastMessage, EntryKind};
+use haystack_wire::message::broadcast::EntryKind;
 use haystack_wire::message::data::unstamp;
 use haystack_wire::sorted::SortedMap;
 
@@ -60,15 +60,10 @@ impl Group {
         }
     }
 
-    /// The message that must precede a consensus message, if the recipient may get time stamps late because of that.
-    #[inline]
-    pub(in crate::group) fn stamp_age_for(
-        &self,
-        now: Instant,
-        message: &BroadcastMessage,
-    ) -> Option<PeerMessage> {
-        let is_due = matches!(message, BroadcastMessage::Promise { .. } | BroadcastMessage::Sync { .. });
-        let store = self.store().filter(|_| is_due && self.replica.level.has(Feature::ExactDeadlines))?;
+    /// The message that tells the age of the last time stamp.
+    #[cold]
+    pub(in crate::group) fn stamp_age(&self, now: Instant) -> Option<PeerMessage> {
+        let store = self.store().filter(|_| self.replica.level.has(Feature::ExactDeadlines))?;
         let stamp = last_stamp(&self.replica, self.replica.broadcast.applied()).unwrap_or(store.clock());
         let offset = self
             .clock

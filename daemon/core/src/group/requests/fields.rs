@@ -30,7 +30,7 @@ impl Requests {
     }
 
     /// Proposes to delete the hashes of a command whose fields are all due, so that the command finds them absent.
-    #[inline]
+    #[inline(never)]
     pub(super) fn delete_emptied_hashes(&self, cx: &mut Context<'_>, command: &Bytes) {
         let Some(due) = cx.replica.store().and_then(|store| store.fields().next_due()) else { return };
         let time = cx.clock.time(cx.now, cx.replica);
