@@ -37,7 +37,8 @@ fn check_mass_expiry(hashes: usize) {
     fill(redis, FIELDS, len, due);
     let notice = due.duration_since(SystemTime::now()).unwrap_or_default();
     println!("the last field was set {notice:?} before the date");
-    std::thread::sleep(notice);
+    // A field exists throughout the millisecond of its date.
+    std::thread::sleep(notice + Duration::from_millis(2));
 
     let start = Instant::now();
     let mut slowest = Duration::ZERO;
@@ -48,31 +49,29 @@ fn check_mass_expiry(hashes: usize) {
             let redis = &mut clients[rounds % 3];
             let round_start = Instant::now();
             rounds += 1;
-            // A deadline is late by the latency of its write, so only the simulator can say when a field must be gone.
-            let exists = run(redis, &format!("HEXISTS {key} f{}", len - 1 - rounds % len)).line;
-            assert!(exists == ":0" || exists == ":1", "{exists}");
+            check(redis, &format!("HEXISTS {key} f{}", len - 1 - rounds % len), ":0");
             check(redis, "HINCRBY h0 kept 1", &format!(":{rounds}"));
             check(redis, "INCR other", &format!(":{rounds}"));
-            let left = run(redis, &format!("HLEN {key}")).line;
-            assert!(left.starts_with(':') && left != ":0", "{left}");
-            let is_done = left == ":1";
             slowest = slowest.max(round_start.elapsed());
-            if is_done {
+            // Only a count waits for the removal of all fields, which may outlast its timeout.
+            let left = run(redis, &format!("HLEN {key}")).line;
+            if left == ":1" {
                 break;
             }
+            assert!(left.starts_with("-TRYAGAIN"), "{left}");
         }
     }
-    println!("{rounds} rounds of four commands in {:?}, the slowest in {slowest:?}", start.elapsed());
+    println!("{rounds} rounds in {:?}, the slowest in {slowest:?}", start.elapsed());
 }
 
 #[test]
 #[ignore = "tests/run e2e"]
-fn a_million_fields_of_one_hash_expire_without_an_error_for_any_client() {
+fn a_million_fields_of_one_hash_expire_without_failing_other_commands() {
     check_mass_expiry(1);
 }
 
 #[test]
 #[ignore = "tests/run e2e"]
-fn a_million_fields_of_many_hashes_expire_without_an_error_for_any_client() {
+fn a_million_fields_of_many_hashes_expire_without_failing_other_commands() {
     check_mass_expiry(10_000);
 }
