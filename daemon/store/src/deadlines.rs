@@ -9,7 +9,7 @@
 //!
 //! 1. A leader stamps each call as it appends it. Applying an entry advances the clock to its stamp.
 //! 2. A new leader stamps nothing until it has applied its predecessors' entries. It continues from the last stamp, plus
-//!    the least age that the replicas' monotonic clocks give that stamp. Two stamps therefore never differ by more than the
+//!    a lower bound on that stamp's age from the replicas' clocks. Two stamps therefore never differ by more than the
 //!    time between them, and no key expires early.
 //! 3. Only a decided stamp expires a key. A read that finds a key overdue by the leader's time waits for a `Tick` entry,
 //!    so a later leader cannot revive the key.

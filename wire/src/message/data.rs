@@ -350,8 +350,10 @@ pub enum Call {
     /// Removes expired fields from those of these hashes that are not locked. A hash that loses a field gets a new version.
     /// Only leaders propose it, and only for hashes with deadlines, which need feature level 9.
     ExpireFields(Vec<DueFields>),
-    /// Like [`Self::SetOrigin`], as a leader's first time stamp. It also gives the holders of [leases](Test::Lease) the time to
-    /// renew them. Only leaders propose it, and only if there are leases, which need feature level 10.
+    /// Like [`Self::SetOrigin`], as a leader's first time stamp or its first after a stall. It also gives the holders of
+    /// [leases](Test::Lease) the time to renew them.
+    ///
+    /// Only leaders propose it, and only if there are leases, which need feature level 10.
     Resume {
         /// See [`Self::SetOrigin`].
         origin: u64,

@@ -29,7 +29,7 @@ pub(super) enum Awaited {
     Change(Pattern),
     /// A [`Wait` query](super::waits) waits for a new version of one of the keys with these hashes.
     Version(Vec<u64>),
-    /// A client [waits](super::lock_queues) for the named lock with this key.
+    /// A client [waits](super::lock_queues) for the named lock with this key, at this place in its queue.
     Release(Bytes, u64),
     /// The poll of a [tracker](super::trackers) waits for an invalidation.
     Invalidation,

@@ -98,7 +98,9 @@ impl Seen {
     /// measured from `moment`.
     pub(super) fn lay_over(&mut self, txn: u64, buffer: &WriteBuffer, key: &Bytes, moment: Option<Moment>) {
         let own = self.moment;
-        moment.into_iter().for_each(|moment| self.measure_from(moment.time));
+        if let Some(moment) = moment {
+            self.measure_from(moment.time);
+        }
         let stored = self.collection.take().map(Arc::unwrap_or_clone);
         self.sparse = None;
         if let Some((entry, stored)) = buffer.lay_over(key, self.item.take().map(Entry::from), stored) {
@@ -108,7 +110,9 @@ impl Seen {
             self.unset_from = LogIndex(u64::MAX);
         }
         self.writer = Some(txn);
-        own.into_iter().for_each(|own| self.measure_from(own.time));
+        if let Some(own) = own {
+            self.measure_from(own.time);
+        }
         self.moment = own;
     }
 

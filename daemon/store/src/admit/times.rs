@@ -26,10 +26,11 @@ pub(super) fn start_of_change(change: &Change) -> Option<u64> {
     if let Change::Edit(edit) = change { start_of_edit(edit) } else { change.expiry()?.start() }
 }
 
-/// Refuses all starts while replicas of the previous release may have to apply them.
+/// Refuses all starts while replicas of the previous release may have to apply them. A gateway sends one only once the level
+/// has risen, which this leader will learn soon, so the refusal is one that clients retry.
 pub(super) fn check_starts(mut starts: impl Iterator<Item = u64>, pending: &Pending) -> Result<(), Refusal> {
     let is_allowed = pending.level.has(Feature::ExactDeadlines) || starts.next().is_none();
-    if is_allowed { Ok(()) } else { Err(Refusal::Malformed) }
+    if is_allowed { Ok(()) } else { Err(Refusal::Overloaded) }
 }
 
 impl Admitter<'_> {

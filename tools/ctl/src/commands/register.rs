@@ -39,7 +39,7 @@ pub(crate) fn register(asked: &Register, context: &Context) -> Result<Exit, Fail
         context: Context { timeout: context.timeout.min(DEFAULT_TIMEOUT), ..context.clone() },
         registered: None,
         name: name.clone(),
-        reported: Some(true),
+        reported: Report::Registered,
     };
     match keeper.review(true) {
         Err(failure) if !matches!(failure.exit, Exit::Unreachable | Exit::Unknown) => return Err(failure),
@@ -82,6 +82,14 @@ fn run(words: &[OsString], stop: SyncSender<()>) -> io::Result<(i32, bool)> {
     }
 }
 
+/// What the user was last told about the key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Report {
+    Registered,
+    Replaced,
+    Failing,
+}
+
 /// Starts a registration, and tells the user when its standing changes.
 struct Keeper {
     key: Vec<u8>,
@@ -92,8 +100,7 @@ struct Keeper {
     registered: Option<Registered>,
     /// The key, for messages.
     name: String,
-    /// Whether the key was last reported as registered, or `None` after a failure.
-    reported: Option<bool>,
+    reported: Report,
 }
 
 impl Keeper {
@@ -131,18 +138,21 @@ impl Keeper {
 
     fn report(&mut self, result: Result<bool, Failure>) {
         let name = &self.name;
-        let standing = result.as_ref().ok().copied();
-        if std::mem::replace(&mut self.reported, standing) == standing {
-            return;
-        }
-        say(&match result {
-            Ok(true) => format!("{name} is registered"),
-            Ok(false) => {
+        let (report, message) = match result {
+            Ok(true) => (Report::Registered, format!("{name} is registered")),
+            Ok(false) => (
+                Report::Replaced,
                 format!(
                     "warning: another client has written {name}; it is registered again once it is absent"
-                )
-            }
-            Err(failure) => format!("warning: cannot register {name}; still trying: {}", failure.message),
-        });
+                ),
+            ),
+            Err(failure) => (
+                Report::Failing,
+                format!("warning: cannot register {name}; still trying: {}", failure.message),
+            ),
+        };
+        if std::mem::replace(&mut self.reported, report) != report {
+            say(&message);
+        }
     }
 }

@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::WATCHERS_MAX;
-use thiserror::Error;
-
 use haystack_wire::message::client::Refusal;
-use haystack_wire::message::data::{Test, Transaction};
+use haystack_wire::message::data::{Test, Transaction, WATCHERS_MAX};
+use thiserror::Error;
 
 use crate::error::{Error, Usage};
 

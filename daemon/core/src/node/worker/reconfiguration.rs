@@ -234,7 +234,9 @@ impl Worker {
             let leader = self.group(parent).and_then(Group::successor);
             let mut child =
                 Group::with_state(&self.config, self.me, start.clone(), state, now, self.rng.fork());
-            self.group(parent).into_iter().for_each(|parent| child.inherit_clock(parent));
+            if let Some(parent) = self.group(parent) {
+                child.inherit_clock(parent);
+            }
             self.outputs.push_back(Out::Entered(start));
             // A node that has just restarted may have granted a lease in this group, and does not remember it.
             child.broadcast_mut().defer_promises(self.durability.still_until);

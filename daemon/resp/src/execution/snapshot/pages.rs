@@ -127,7 +127,9 @@ impl Round {
             seen.collection.as_mut().zip(excerpts.into_iter().next()).filter(|_| is_same)
         {
             let mut page = Seen { collection: Some(Arc::new(excerpt.into())), moment, ..Seen::default() };
-            seen.moment.into_iter().for_each(|first| page.measure_from(first.time));
+            if let Some(first) = seen.moment {
+                page.measure_from(first.time);
+            }
             let Some(more) = page.collection.map(Arc::unwrap_or_clone) else { return };
             self.bytes += more.read_bytes;
             Arc::make_mut(stored).merge(more);

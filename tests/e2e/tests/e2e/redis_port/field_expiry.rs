@@ -24,6 +24,17 @@ fn fill(redis: &mut Raw, total: usize, len: usize, due: SystemTime) {
     }
 }
 
+/// Counts a hash's fields. That waits for the removal of all due ones, which may outlast the command's timeout.
+fn await_removal(redis: &mut Raw, hash: usize) {
+    loop {
+        let left = run(redis, &format!("HLEN h{hash}")).line;
+        if left == ":1" {
+            return;
+        }
+        assert!(left.starts_with("-TRYAGAIN"), "{left}");
+    }
+}
+
 #[expect(clippy::disallowed_methods, reason = "the daemons convert dates by the wall clock")]
 fn check_mass_expiry(hashes: usize) {
     let store = Store::start(&[]);
@@ -44,23 +55,19 @@ fn check_mass_expiry(hashes: usize) {
     let mut slowest = Duration::ZERO;
     let mut clients = [0, 1, 2].map(|daemon| store.raw(daemon));
     let mut rounds = 0;
-    for key in (0..hashes).map(|at| format!("h{at}")) {
-        loop {
+    let mut counter = store.raw(0);
+    std::thread::scope(|scope| {
+        let counting = scope.spawn(|| (0..hashes).for_each(|at| await_removal(&mut counter, at)));
+        while !counting.is_finished() {
             let redis = &mut clients[rounds % 3];
             let round_start = Instant::now();
             rounds += 1;
-            check(redis, &format!("HEXISTS {key} f{}", len - 1 - rounds % len), ":0");
+            check(redis, &format!("HEXISTS h{} f{}", rounds % hashes, len - 1 - rounds % len), ":0");
             check(redis, "HINCRBY h0 kept 1", &format!(":{rounds}"));
             check(redis, "INCR other", &format!(":{rounds}"));
             slowest = slowest.max(round_start.elapsed());
-            // Only a count waits for the removal of all fields, which may outlast its timeout.
-            let left = run(redis, &format!("HLEN {key}")).line;
-            if left == ":1" {
-                break;
-            }
-            assert!(left.starts_with("-TRYAGAIN"), "{left}");
         }
-    }
+    });
     println!("{rounds} rounds in {:?}, the slowest in {slowest:?}", start.elapsed());
 }
 

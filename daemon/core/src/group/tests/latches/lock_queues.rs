@@ -123,3 +123,15 @@ fn a_lease_needs_its_feature_level() {
     leader.alone.group.set_level(Level::OLDEST);
     assert_eq!(leader.acquire(1, None), Outcome::Refused(Refusal::Malformed));
 }
+
+#[test]
+fn a_deadline_with_a_start_is_retried_until_the_leader_knows_its_feature_level() {
+    let mut leader = Leader::new();
+    let expiry = Expiry::Since { time: 1 << 50, ttl_ms: 1000, date: None };
+    let write = leader.change_lock(1, Action::Put { value: "v".into(), expiry });
+    leader.alone.group.set_level(Level::OLDEST);
+    let id = leader.send(&write);
+    assert_eq!(leader.outcomes[&id], Outcome::Refused(Refusal::Overloaded));
+    leader.alone.group.set_level(Level::LATEST);
+    assert!(leader.serves(&write));
+}
