@@ -303,6 +303,8 @@ pub struct WriteBuffer {
     journal: Option<Vec<(Bytes, Write)>>,
     /// The collections that have been empty at some point of the running command.
     emptied: Vec<Bytes>,
+    /// Whether a command has removed a row.
+    has_removed: bool,
     read_bytes: usize,
     written_bytes: usize,
     writes: u64,
@@ -366,6 +368,23 @@ impl WriteBuffer {
             self.misses.of(cell.string_origin(key)).read_value(false);
         }
         if is_lacking { Err(self.interrupt()) } else { Ok(()) }
+    }
+
+    /// Interrupts a command on a whole key while it is unknown whether that key still exists. The fields that are left of a
+    /// hash may all be due, and a leader removes those before it tells a rank.
+    #[inline]
+    pub(crate) fn require_existence(&mut self, key: &Bytes) -> Result<(), Reply> {
+        let is_in_doubt = |draft: &Draft| {
+            let left = draft.rows(Index::Names);
+            draft.stored.kind == Type::Hash
+                && left < draft.stored.index(Index::Names).len
+                && left == draft.rows(Index::Deadlines)
+        };
+        if self.has_removed && self.cells.get(key).and_then(|it| it.draft.as_deref()).is_some_and(is_in_doubt)
+        {
+            self.collection(key.clone(), Type::Hash)?.require_rank(Index::Names, &Bytes::new())?;
+        }
+        Ok(())
     }
 
     /// Ends a command that cannot continue after a miss. No client sees the returned error.
@@ -507,6 +526,7 @@ impl WriteBuffer {
         }
         self.written_bytes += write.bytes();
         self.writes += 1;
+        self.has_removed |= matches!(write, Write::Row(_, _, RowChange { value: None, .. }));
         self.work = self.work + 1 + key_work(key);
         if self.is_exhausted() {
             return;

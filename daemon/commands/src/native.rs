@@ -373,6 +373,10 @@ impl Native {
             });
             ready?;
         }
+        buffer.require_existence(&self.key)?;
+        for (key, _) in self.more.iter().flat_map(|more| more.iter()) {
+            buffer.require_existence(key)?;
+        }
         let entry = buffer.get(&self.key);
         if self.has_wrong_type(entry) {
             return Err(WRONG_TYPE);

@@ -238,9 +238,8 @@ fn a_mass_expiry_in_many_hashes_delays_no_client() {
     check_mass_expiry(&Vec::from_iter((0..300).map(|at| format!("h{at}"))), 40);
 }
 
-#[test]
-#[ignore = "tests/run simulations"]
-fn a_script_sees_no_expired_field_however_many_are_due() {
+/// A store whose hash `h` has the field `kept`, and 40,000 that have just become due.
+fn with_mass_expiry() -> Store {
     let store = Settings { partitions: 1, is_durable: false, ..Settings::default() }.start();
     let redis = &mut store.raw(0);
     check(redis, "HSET h kept 0", ":1");
@@ -249,6 +248,22 @@ fn a_script_sees_no_expired_field_however_many_are_due() {
         set_fields(redis, "h", (due - store.now()) / MILLIS, first..first + 2000);
     }
     store.pass(due + 100 * MILLIS - store.now());
+    store
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn deleting_the_last_live_field_deletes_the_hash_however_many_are_due() {
+    check(&mut with_mass_expiry().raw(0), "MULTI; HDEL h kept; EXISTS h; TYPE h; EXEC", "*3 :1 :0 +none");
+    let script = "redis.call('HDEL', KEYS[1], 'kept') return redis.call('EXISTS', KEYS[1])";
+    assert_eq!(with_mass_expiry().raw(0).ask(&["EVAL", script, "1", "h"]), ":0");
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn a_script_sees_no_expired_field_however_many_are_due() {
+    let store = with_mass_expiry();
+    let redis = &mut store.raw(0);
     assert_eq!(redis.ask(&["EVAL", "return redis.call('HGET', KEYS[1], 'f' .. 39999)", "1", "h"]), "$-1");
     assert_eq!(redis.ask(&["EVAL", "return redis.call('HLEN', KEYS[1])", "1", "h"]), ":1");
 }
