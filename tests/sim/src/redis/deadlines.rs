@@ -22,25 +22,26 @@ const USES_MAX: usize = 60;
 pub(super) async fn work(mut io: Connection) -> Check {
     let prefix = io.enter_key_space().await?;
     while io.think().await {
-        let mut key = format!("{prefix}deadline{}", io.dice.u64());
+        let key = format!("{prefix}deadline{}", io.dice.u64());
         let ttl_ms = io.dice.magnitude(50, 1_500);
         let start = io.now();
         if units::run(&mut io, &[format!("SET {key} 1 PX {ttl_ms}")]).await?.0 != WriteOutcome::Applied {
             continue;
         }
-        let mut life = Life { ttl_ms, created: start..io.now(), found: start, missed: None, renaming: 0 };
+        let mut life =
+            Life { key, ttl_ms, created: start..io.now(), found: start, missed: None, renaming: 0 };
         let renames = io.dice.coin();
         for _ in 0..USES_MAX {
             let start = io.now();
             let renamed = renames.then(|| format!("{prefix}deadline{}", io.dice.u64()));
-            let is_found = use_key(&mut io, &key, renamed.as_deref()).await?;
+            let is_found = use_key(&mut io, &life.key, renamed.as_deref()).await?;
             life.renaming += if renames { io.now() - start } else { 0 };
             if is_found != Some(true) {
                 life.missed = is_found.map(|_| io.now());
                 break;
             }
             life.found = start;
-            key = renamed.unwrap_or(key);
+            life.key = renamed.unwrap_or(life.key);
             io.sleep(ttl_ms * MILLIS * 2 / USES_MAX as u64).await;
         }
         io.ledger().lives.push(life);

@@ -211,7 +211,10 @@ impl Ledger {
     }
 
     pub(crate) fn check_expiry(&self, scenario: &Scenario, observed: &Observed, excuses: &Excuses) -> Check {
-        self.lives.iter().try_for_each(|life| life.check(scenario, observed, excuses))?;
+        for life in &self.lives {
+            let is_evicted = self.evicted.iter().any(|stored| stored.ends_with(life.key.as_bytes()));
+            life.check(scenario, observed, excuses, is_evicted)?;
+        }
         self.sightings.iter().try_for_each(|sighting| sighting.check(excuses))
     }
 

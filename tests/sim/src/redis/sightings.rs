@@ -31,6 +31,8 @@ impl Sighting {
 /// What a client has seen of one key.
 #[derive(Debug)]
 pub(super) struct Life {
+    /// Its last name.
+    pub(super) key: String,
     pub(super) ttl_ms: u64,
     /// The request that has created the key.
     pub(super) created: Range<u64>,
@@ -43,7 +45,13 @@ pub(super) struct Life {
 }
 
 impl Life {
-    pub(super) fn check(&self, scenario: &Scenario, observed: &Observed, excuses: &Excuses) -> Check {
+    pub(super) fn check(
+        &self,
+        scenario: &Scenario,
+        observed: &Observed,
+        excuses: &Excuses,
+        is_evicted: bool,
+    ) -> Check {
         let clocks = observed.clocks(scenario);
         // Only exact clocks relate two partitions exactly.
         let wall_clocks = scenario.wall_clocks.as_ref();
@@ -53,9 +61,8 @@ impl Life {
         // A deadline that is written again may move within its millisecond.
         let is_early =
             |end| clocks.may_count(self.created.start, end) + shift + MILLIS < self.ttl_ms * MILLIS;
-        let may_be_evicted = !scenario.caches.is_empty();
         ensure!(
-            may_be_evicted || !self.missed.is_some_and(is_early),
+            is_evicted || !self.missed.is_some_and(is_early),
             Expiry,
             "a key has expired early: {self:?}"
         );
