@@ -57,6 +57,8 @@ pub(crate) struct Observed {
     tenures: Vec<locks::Tenure>,
     /// Whether the run has had leases, fair queues and exact deadlines from its start.
     pub(crate) began_finalized: bool,
+    /// Whether the run has no faults.
+    pub(crate) is_steady: bool,
     /// The times in which a living service was found unregistered.
     absences: Vec<Range<u64>>,
     /// The keys of the expiry workload, in the order of their creation.

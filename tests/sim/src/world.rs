@@ -135,6 +135,7 @@ impl World {
         record.excuses.drift = scenario.drift;
         record.excuses.handover_loss = scenario.handover_loss();
         record.observed.borrow_mut().began_finalized = scenario.is_finalized();
+        record.observed.borrow_mut().is_steady = scenario.is_steady;
         record.journal.is_waived = !scenario.previous_release.is_empty();
         let mut net = Network::new(seed, scenario.network.healthy());
         net.connect(hosts.len(), |_, _| true);

@@ -187,7 +187,9 @@ pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
         let page_bytes = io.dice.magnitude(256, 16 << 10);
         let pause = io.dice.magnitude(MILLIS / 10, 50 * MILLIS);
-        let lag = if io.dice.chance(DISTANT) { io.dice.range(150 * MILLIS, 800 * MILLIS) } else { 0 };
+        // A distant client pauses all writes for up to 2 s, and so is a fault.
+        let is_distant = io.dice.chance(DISTANT) && !io.observed().is_steady;
+        let lag = if is_distant { io.dice.range(150 * MILLIS, 800 * MILLIS) } else { 0 };
         let gate = Rc::new(RefCell::new(Gate { lag, ..Gate::default() }));
         // Faults may make a backup fail, but whatever it completes is checked. A healed cluster must complete one.
         match take(&mut io, page_bytes as u32, pause, gate).await? {
