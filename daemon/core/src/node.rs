@@ -1,4 +1,4 @@
-//! A whole node: six components and the wiring between them.
+//! A whole node: six components and the [wiring] between them.
 //!
 //! | component | owns | calls |
 //! |---|---|---|
@@ -19,6 +19,7 @@ mod router;
 mod tests;
 mod transport;
 mod types;
+mod wiring;
 mod worker;
 
 use std::net::SocketAddr;
@@ -26,20 +27,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_wire::codec::{DecodeError, decode_whole};
+use haystack_wire::Instant;
 use haystack_wire::database::Database;
-use haystack_wire::ids::{Ballot, Boot, ClusterId, GroupId, LinkEnd, NodeId, Slot};
-use haystack_wire::keys::{KeyRing, Rights, Role};
+use haystack_wire::ids::{Ballot, Boot, ClusterId, LinkEnd, NodeId};
+use haystack_wire::keys::{KeyRing, Role};
 use haystack_wire::level::Level;
-use haystack_wire::link::{Endpoint, LinkId, Transmit};
-use haystack_wire::message::access::Caller;
+use haystack_wire::link::{Endpoint, Transmit};
+use haystack_wire::message::PeerMessage;
 use haystack_wire::message::actions::Action;
-use haystack_wire::message::admin::{AdminReply, Status};
-use haystack_wire::message::client::{Refusal, Reply, Request, RequestBody};
+use haystack_wire::message::admin::Status;
 use haystack_wire::message::details::Details;
-use haystack_wire::message::directory::{Partition, PartitionMap, Standing};
-use haystack_wire::message::download::DownloadRequest;
-use haystack_wire::message::election::ReadVote;
+use haystack_wire::message::directory::{PartitionMap, Standing};
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::health::{Finding, Fitness, Term};
@@ -47,24 +45,20 @@ use haystack_wire::message::inspection::{Findings, KeyRate, RedisLoad};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::membership::Member;
 use haystack_wire::message::shared::{LocalConfig, SharedConfig};
-use haystack_wire::message::view::ViewMessage;
-use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
 use haystack_wire::rng::Rng;
 use haystack_wire::seal::SealError;
 use haystack_wire::time::nap;
-use haystack_wire::{Instant, batch};
 use slog::{Logger, o};
 
 use crate::config::Config;
 use crate::directory::identity_file::{IdentityRecord, Intent};
 #[cfg(feature = "fault-injection")]
 use crate::faults::{FaultCounters, FaultRates};
-use crate::group::{Group, Handled, Out, ReplyTo, show_only};
+use crate::group::Group;
 use crate::membership::health::Processor;
 use crate::stats::Stats;
 use crate::storage::{Completion, Job, Journal, Opened, Stored};
 use crate::store::Defrag;
-use accounts::Access;
 pub use control::REPAIR_WAIT_MAX;
 use control::{Context, Control};
 use downloads::Downloads;
@@ -72,7 +66,7 @@ use inspector::Inspector;
 pub use inspector::{Asker, Inspection};
 pub use metrics::{Metrics, PartCounter, PeerMetrics, ReplicaMetrics};
 pub use router::Latencies;
-use router::{Requester, Router};
+use router::Router;
 use transport::{Incoming, Transport};
 pub use types::{Command, Event, Identity, Lsn, Outlook, Record, Rejected, Unready, Wakeup};
 pub use worker::CLOCK_SKEW_MAX_MS;
@@ -671,390 +665,6 @@ impl Node {
                 Incoming::Membership(event) => {
                     self.with_control(now, |control, cx| control.handle_peer_event(cx, event))
                 }
-            }
-        }
-    }
-
-    /// Handles a delivery on a client's link: either one message or a batch of requests.
-    #[inline(never)]
-    fn on_client_bytes(&mut self, now: Instant, link: LinkId, access: &Access, bytes: &Bytes) {
-        let is_batch = batch::is_batch(bytes);
-        if is_batch && !self.router.admits_batch(bytes.len()) {
-            return;
-        }
-        let refusal = self.transport.id_of(link).and_then(|client| self.worker.restore_refusal(client));
-        let decoded = batch::read(bytes, |message| {
-            match message {
-                ClientMessage::Request(request) => {
-                    self.router.count_request();
-                    let from = Requester::Client(link);
-                    match refusal.clone().map_or_else(|| access.admit(request), Err) {
-                        Ok((rights, caller)) => {
-                            self.on_request(now, from.reply_to(now, caller), rights, request)
-                        }
-                        Err(refusal) => {
-                            self.refuse(now, from.reply_to(now, Caller::default()), request, refusal)
-                        }
-                    }
-                }
-                _ if is_batch => return Err(DecodeError::Invalid("batch")),
-                _ if !self.router.admits_query(
-                    &mut self.transport,
-                    link,
-                    access.cluster_rights(),
-                    message,
-                ) => {}
-                ClientMessage::MapRequest { id, held } => {
-                    self.transport
-                        .reply_to_client(link, &ServerMessage::TakesVotes(self.worker.takes_votes()));
-                    self.control.handle_map_request(&mut self.transport, &self.worker, link, *id, *held);
-                }
-                ClientMessage::Maintain { id, request } => {
-                    self.with_control(now, |control, cx| control.handle_maintenance(cx, link, *id, *request));
-                }
-                ClientMessage::SetMode { id, setting } => {
-                    let change = control::Request::SetMode(*setting);
-                    self.with_control(now, |control, cx| control.handle_change(cx, link, *id, change));
-                }
-                ClientMessage::Configure { id, change } => {
-                    let change = control::Request::Configure(change);
-                    self.with_control(now, |control, cx| control.handle_change(cx, link, *id, change));
-                }
-                ClientMessage::ReadConfig { id } => self.on_read_config(link, *id),
-                ClientMessage::ReadActions { id, from } => {
-                    self.with_control(now, |control, cx| control.handle_read_actions(cx, link, *id, *from));
-                }
-                ClientMessage::DeletesPrefix { id, prefix } => self.on_deletes_prefix(now, link, *id, prefix),
-                ClientMessage::ReadQuarantine { id } => {
-                    self.with_control(now, |control, cx| control.handle_read_quarantine(cx, link, *id));
-                }
-                ClientMessage::Inspect { id, node, question } => {
-                    let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-                    let cluster = self.control.cluster();
-                    let question = (**question).clone();
-                    let rights = access.cluster_rights();
-                    self.inspector.handle_client(cx, cluster, (link, *id), rights, *node, question);
-                }
-                ClientMessage::Admin { id, request } => {
-                    let reply =
-                        self.with_control(now, |control, cx| control.handle_admin(cx, link, *id, request));
-                    if let Some(reply) = reply {
-                        self.transport.reply_to_client(link, &ServerMessage::Admin { id: *id, reply });
-                    }
-                }
-            }
-            Ok(())
-        });
-        if decoded.is_err() {
-            self.router.count_undecodable(bytes);
-        }
-    }
-
-    #[cold]
-    fn on_read_config(&mut self, link: LinkId, id: u64) {
-        let reading = Box::new(self.control.cluster().shared().reading());
-        self.transport.reply_to_client(link, &ServerMessage::Config { id, reading });
-    }
-
-    #[cold]
-    fn on_deletes_prefix(&mut self, now: Instant, link: LinkId, id: u64, prefix: &[u8]) {
-        let (database, name) = Database::split(prefix);
-        let description =
-            format!("delete --db {} --prefix {:?}", database.number(), String::from_utf8_lossy(name));
-        self.with_control(now, |control, cx| control.record_client_action(cx, link, &description));
-        self.transport
-            .reply_to_client(link, &ServerMessage::Admin { id, reply: AdminReply::Done(String::new()) });
-    }
-
-    fn on_request(&mut self, now: Instant, to: ReplyTo, rights: Rights, request: &Request) {
-        match &request.body {
-            RequestBody::Command(command) if DownloadRequest::matches(command) => {
-                self.on_download_request(now, to, rights, request, command);
-            }
-            _ => self.serve(now, to, rights, request, request),
-        }
-    }
-
-    /// Serves `request` if a local replica can, and otherwise forwards it in the form in which it was `received`.
-    #[inline]
-    fn serve(&mut self, now: Instant, to: ReplyTo, rights: Rights, request: &Request, received: &Request) {
-        if self.control.cluster().fences(request) {
-            return self.refuse(now, to, request, Refusal::NotReady);
-        }
-        match self.worker.handle_request(now, to, rights, request) {
-            Handled::Taken => self.drain_worker(now),
-            Handled::NotLeader(leader) => {
-                let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-                self.router.forward(cx, self.control.cluster(), to, rights, received, leader);
-            }
-        }
-    }
-
-    #[cold]
-    fn on_download_request(
-        &mut self,
-        now: Instant,
-        to: ReplyTo,
-        rights: Rights,
-        request: &Request,
-        command: &Bytes,
-    ) {
-        match decode_whole(command, "download request") {
-            Ok(DownloadRequest::Wrapped(body)) => {
-                let to = ReplyTo { downloads: true, ..to };
-                self.serve(now, to, rights, &Request { body, ..*request }, request);
-            }
-            Ok(DownloadRequest::Piece { token, .. } | DownloadRequest::End(token))
-                if token.node != self.id() =>
-            {
-                let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-                self.router.forward_to(cx, self.control.cluster(), to, rights, request, Some(token.node));
-            }
-            Ok(DownloadRequest::Piece { token, number }) => {
-                let reply = Reply {
-                    id: request.id,
-                    hint: None,
-                    outcome: self.downloads.piece(now, token, number).into(),
-                };
-                self.router.handle_reply(now, &mut self.transport, to, reply);
-            }
-            Ok(DownloadRequest::End(token)) => self.downloads.end(token),
-            Err(_) => self.refuse(now, to, request, Refusal::Malformed),
-        }
-    }
-
-    fn refuse(&mut self, now: Instant, to: ReplyTo, request: &Request, refusal: Refusal) {
-        self.worker.refuse(to, request, refusal);
-        self.drain_worker(now);
-    }
-
-    /// Routes a local group's call to the partition that owns `slot`, in the same way as a client's request.
-    fn on_call(&mut self, now: Instant, from: GroupId, slot: Slot, call: Bytes) {
-        let map = self.worker.splits.map().or_else(|| self.map());
-        let Some(&Partition { group, history, .. }) = map.and_then(|map| map.partition_of(slot)) else {
-            return;
-        };
-        let request = Request { id: from.0.into(), group, history, body: RequestBody::Command(call) };
-        let reply_to = Requester::LOCAL.reply_to(now, Caller::TRUSTED);
-        if let Handled::NotLeader(leader) = self.worker.handle_request(now, reply_to, Rights::ALL, &request) {
-            let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-            self.router.forward(cx, self.control.cluster(), reply_to, Rights::ALL, &request, leader);
-        }
-    }
-
-    fn drain_responses(&mut self, now: Instant) {
-        while let Some((group, response)) = self.router.poll_response() {
-            self.worker.handle_response(now, group, response);
-        }
-    }
-
-    /// Handles a delivery on a peer's link: either one message or a batch.
-    #[inline(never)]
-    fn on_peer_bytes(&mut self, now: Instant, link: LinkId, from: NodeId, bytes: &Bytes) {
-        let mut messages = std::mem::take(&mut self.batch);
-        if batch::read_into(bytes, &mut messages).is_err() {
-            self.transport.count_malformed();
-        }
-        self.worker.prefetch_messages(&messages);
-        for message in messages.drain(..) {
-            match message {
-                PeerMessage::Broadcast { group, view, message } => {
-                    self.worker.handle_broadcast(now, from, group, view, message)
-                }
-                other => self.on_peer_message(now, link, from, other),
-            }
-            self.drain_worker(now);
-        }
-        self.batch = messages;
-    }
-
-    /// Handles any message but a `Broadcast`.
-    #[inline(never)]
-    fn on_peer_message(&mut self, now: Instant, link: LinkId, from: NodeId, message: PeerMessage) {
-        match message {
-            PeerMessage::Heartbeats(heartbeats) => self.worker.handle_heartbeats(now, from, &heartbeats),
-            PeerMessage::CheckLeader(mut checks) => {
-                checks.retain(|check| self.worker.confirms(from, check));
-                if !checks.is_empty() {
-                    self.transport.send_urgent(now, from, &PeerMessage::LeaderConfirmed(checks));
-                }
-            }
-            PeerMessage::LeaderConfirmed(checks) => self.worker.handle_confirmations(now, from, checks),
-            PeerMessage::SnapshotPull { group, .. }
-            | PeerMessage::SnapshotPiece { group, .. }
-            | PeerMessage::SnapshotGone { group, .. }
-            | PeerMessage::SnapshotShare { group, .. } => {
-                self.worker.handle_snapshot(now, from, group, message)
-            }
-            PeerMessage::Audit { group, view, index, digest } => {
-                self.worker.handle_audit(from, group, view, index, digest)
-            }
-            PeerMessage::StampAge { group, stamp, age } => {
-                self.worker.handle_stamp_age(now, from, group, stamp, age)
-            }
-            PeerMessage::Vacant { group, view } => self.worker.handle_vacant(now, from, group, view),
-            PeerMessage::Memory(report) => self.worker.handle_memory_report(from, report),
-            PeerMessage::Caches(report) => self.worker.handle_cache_report(from, *report),
-            PeerMessage::Recency(message) => self.worker.handle_recency(now, from, *message),
-            PeerMessage::View(message) => self.on_view_message(now, from, message),
-            PeerMessage::Forward { token, request } => {
-                self.on_forward(
-                    now,
-                    from,
-                    Requester::Peer(link, token).reply_to(now, Caller::TRUSTED),
-                    None,
-                    &request,
-                );
-            }
-            PeerMessage::VotedForward { token, vote, request } => {
-                let to = Requester::Peer(link, token).reply_to(now, Caller::TRUSTED);
-                self.on_forward(now, from, to, Some(vote), &request);
-            }
-            PeerMessage::ForwardFor { token, caller, vote, request } => {
-                self.on_forward(
-                    now,
-                    from,
-                    Requester::Peer(link, token).reply_to(now, caller),
-                    vote,
-                    &request,
-                );
-            }
-            PeerMessage::Forwarded { token, reply } => {
-                self.router.handle_forwarded(&mut self.transport, self.control.cluster(), token, reply);
-                self.drain_responses(now);
-            }
-            PeerMessage::Inspect { token, id, is_admin, question } => {
-                let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-                let asker = Asker { from: Requester::Peer(link, token), id };
-                self.inspector.handle(cx, asker, is_admin, *question);
-            }
-            PeerMessage::Inspected { token, id, findings } => {
-                self.answer_inspection(now, Asker { from: Requester::Client(LinkId(token.0)), id }, *findings)
-            }
-            other => self.with_control(now, |control, cx| control.handle_peer_message(cx, link, from, other)),
-        }
-    }
-
-    /// Handles a forwarded request. The node that has the client's link has checked its rights and its grant.
-    #[inline]
-    fn on_forward(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        to: ReplyTo,
-        vote: Option<ReadVote>,
-        request: &Request,
-    ) {
-        self.on_request(now, to, Rights::ALL, request);
-        if let Some(vote) = vote {
-            self.worker.handle_vote(from, vote, to, request);
-        }
-    }
-
-    #[inline(never)]
-    fn on_view_message(&mut self, now: Instant, from: NodeId, message: ViewMessage) {
-        match message {
-            ViewMessage::Report { report, relayed } => {
-                let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-                self.control.handle_group_report(cx, report, relayed);
-            }
-            other => self.worker.handle_view_message(now, from, other),
-        }
-    }
-
-    #[inline]
-    fn flush_groups(&mut self, now: Instant) {
-        if self.worker.has_dirty_groups() {
-            self.flush_dirty_groups(now);
-        }
-    }
-
-    #[inline(never)]
-    fn flush_dirty_groups(&mut self, now: Instant) {
-        while self.worker.flush_next(now) {
-            self.drain_worker(now);
-        }
-    }
-
-    #[cold]
-    fn report_send(&mut self, output: Option<&Out>) {
-        match output {
-            Some(Out::Broadcast { message, .. }) => self.control.emit(Event::Sent(message.clone())),
-            Some(Out::View { message, .. }) => {
-                self.control.emit(Event::Sent(PeerMessage::View(message.clone())))
-            }
-            _ => {}
-        }
-    }
-
-    #[inline]
-    fn drain_worker(&mut self, now: Instant) {
-        while self.worker.has_output() {
-            self.send_in_place(now);
-            if self.worker.has_output() {
-                self.route_output(now);
-            }
-        }
-    }
-
-    /// The fast path of [`Self::route_output`], for the messages and replies that every request causes.
-    #[inline(never)]
-    fn send_in_place(&mut self, now: Instant) {
-        self.worker.send_in_place(|output| match output {
-            Out::Reply { reply_to, reply } => {
-                self.router.try_reply_in_place(now, &mut self.transport, *reply_to, reply)
-            }
-            Out::Broadcast { to, message } if !self.reports_sends => {
-                self.transport.send_consensus(now, to, message);
-                true
-            }
-            Out::Heartbeat { to, heartbeat, urgent } => {
-                self.transport.queue_heartbeat(*to, heartbeat, *urgent);
-                true
-            }
-            _ => false,
-        });
-    }
-
-    /// Passes the worker's next output to the component that handles it.
-    #[inline(never)]
-    fn route_output(&mut self, now: Instant) {
-        let output = self.worker.poll_output(now);
-        if self.reports_sends {
-            self.report_send(output.as_ref());
-        }
-        match output {
-            None => {}
-            Some(Out::Broadcast { to, message }) => self.transport.send_consensus(now, &to, &message),
-            Some(Out::Heartbeat { to, heartbeat, urgent }) => {
-                self.transport.queue_heartbeat(to, &heartbeat, urgent)
-            }
-            Some(Out::Bulk { to, message }) => self.transport.send_bulk(now, to, &message),
-            Some(Out::Reply { reply_to: to, mut reply }) => {
-                if let Some(database) = to.caller.database {
-                    show_only(database, &mut reply.outcome);
-                }
-                if to.downloads {
-                    reply.outcome = self.downloads.offer(now, reply.outcome, self.router.rng());
-                }
-                self.router.handle_reply(now, &mut self.transport, to, reply);
-                self.drain_responses(now);
-            }
-            Some(Out::Retry { reply_to, request }) => self.worker.retry(now, reply_to, &request),
-            Some(Out::Call { from, slot, call }) => self.on_call(now, from, slot, call),
-            Some(Out::View { to, message }) => {
-                let local = to.contains(&self.id()).then(|| message.clone());
-                self.transport.send_control(now, &to, &PeerMessage::View(message));
-                if let Some(message) = local {
-                    self.on_view_message(now, self.id(), message);
-                }
-            }
-            Some(output) => {
-                if let Out::Retired { group, by: Some((_, Some(leader))) } = output {
-                    self.router.set_route(group, leader);
-                }
-                let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-                self.control.handle_group_output(cx, output);
             }
         }
     }

@@ -182,7 +182,10 @@ fn election_and_paxos_do_not_import_each_other() {
 fn core_components_do_not_import_the_node() {
     for (module, code) in modules(&root().join("daemon/core/src/node"), &[]) {
         let mut words = code.split(|c: char| !c.is_alphanumeric());
-        assert!(words.all(|word| word != "Node"), "{module:?} names Node; wiring belongs in node.rs");
+        assert!(
+            module[0] == "wiring" || words.all(|word| word != "Node"),
+            "{module:?} names Node; that belongs in node/wiring"
+        );
     }
 }
 

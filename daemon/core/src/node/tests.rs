@@ -5,18 +5,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use haystack_kit::{Envelope, Faults, Network};
+use haystack_wire::batch;
+use haystack_wire::codec::{DecodeError, decode_whole};
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Boot, Epoch, GroupId, HistoryId, Slot, ViewId};
 use haystack_wire::keys::Rights;
-use haystack_wire::link::{self, EndpointConfig, LinkEvent};
+use haystack_wire::link::{self, EndpointConfig, LinkEvent, LinkId};
+use haystack_wire::message::access::Caller;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent};
-use haystack_wire::message::directory::{DirectoryMessage, NodeInfo, NodeState};
+use haystack_wire::message::client::{Refusal, Request, RequestBody};
+use haystack_wire::message::directory::{DirectoryMessage, NodeInfo, NodeState, Partition};
+use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::election::LeaderCheck;
 use haystack_wire::message::membership::{Accused, Beacon, Gossip, GossipBody, MemberState, Update};
+use haystack_wire::message::{ClientMessage, ServerMessage};
 
+use super::accounts::Access;
+use super::router::Requester;
 use super::*;
 use crate::directory::identity_file::IdentityRecord;
 use crate::directory::machine::DirectoryCommand;
+use crate::group::Handled;
 use probe::Probe;
 
 mod access;
