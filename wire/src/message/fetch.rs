@@ -83,6 +83,8 @@ pub enum Selector {
     Pin(u32, Pinning),
     /// The read only looks at its keys, so a cache does not count it as a use.
     Look,
+    /// Like [`Self::Look`], for a client that will ask whether the keys have changed since. It needs feature level 10.
+    Watch,
     /// As the last selector, the [dates](super::data::Item::date) of all keys.
     Dates,
     /// Like [`Self::Dates`], and asks for a [`Response::Timed`](super::data::Response::Timed). It needs feature level 10.
@@ -100,7 +102,7 @@ impl Selector {
             | Self::Parts(key)
             | Self::Pin(key, _)
             | Self::DueAt(key, _) => Some(*key),
-            Self::Look | Self::Dates | Self::Moment => None,
+            Self::Look | Self::Watch | Self::Dates | Self::Moment => None,
         }
     }
 

@@ -247,8 +247,7 @@ pub enum Select {
     Dates,
     /// All rows of a hash, without the values of its fields. Yields [`Found::Fields`]. This needs feature level 9.
     Fields,
-    /// No rows. It encodes [`Selector::Moment`](super::fetch::Selector::Moment) and
-    /// [`Selector::DueAt`](super::fetch::Selector::DueAt).
+    /// No rows. It encodes the [selectors](super::fetch::Selector) `Moment`, `DueAt` and `Watch`.
     Time(Option<u64>),
 }
 

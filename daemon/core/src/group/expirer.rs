@@ -13,7 +13,7 @@
 //! expire. Other readers wait for the next handover.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -123,20 +123,13 @@ struct Shown<'a> {
     due_at: Option<u64>,
 }
 
-/// The keys of which a transaction's read asks for nothing but the version, as `WATCH` does. The transaction fails if that
-/// changes, so their due fields are removed before the read, and others not for a while.
-fn watched(target: &Target) -> impl Iterator<Item = (u32, &Bytes)> {
-    let (keys, selectors) = match target {
-        Target::Fetch(keys, selectors) if selectors.last() == Some(&Selector::Moment) => {
-            (&keys[..], &selectors[..])
-        }
-        _ => (&[][..], &[][..]),
-    };
-    let selected = BTreeSet::from_iter(selectors.iter().filter_map(Selector::key));
-    (0..)
-        .zip(keys)
-        .filter(move |(at, it)| !it.needs_value && !selected.contains(at))
-        .map(|(at, it)| (at, &it.key))
+/// The keys of a `WATCH`. Its transaction fails if their versions change, so their due fields are removed before the read, and
+/// others not for a while.
+fn watched(target: &Target) -> &[Wanted] {
+    match target {
+        Target::Fetch(keys, selectors) if selectors.contains(&Selector::Watch) => keys,
+        _ => &[],
+    }
 }
 
 /// The fields that must be removed before a read at `time` is served.
@@ -165,11 +158,15 @@ pub(super) fn awaited(store: &Store, target: &Target, time: u64) -> Vec<DueField
                         keys.get(at as usize).is_some_and(|it| store.is_pinned(&it.key, *index));
                 }
                 Selector::DueAt(_, time) => shown.due_at = Some(*time),
-                Selector::Parts(_) | Selector::Look | Selector::Dates | Selector::Moment => {}
+                Selector::Parts(_)
+                | Selector::Look
+                | Selector::Watch
+                | Selector::Dates
+                | Selector::Moment => {}
             }
         }
     }
-    watched(target).for_each(|(at, _)| shown.entry(at).or_default().previews = true);
+    let is_watch = !watched(target).is_empty();
     let fields = store.fields();
     let mut awaited = Vec::new();
     for (at, key) in (0..).zip(target.keys()) {
@@ -181,7 +178,9 @@ pub(super) fn awaited(store: &Store, target: &Target, time: u64) -> Vec<DueField
         }
         // Every read shows whether the key exists, now and once the reader has deleted the fields that it names.
         let live = fields.count_live(key, time).unwrap_or(0);
-        if surveys || live == 0 || (previews || live <= named.len() as u64) && backlog <= PREVIEWED_FIELDS_MAX
+        if surveys
+            || live == 0
+            || (previews || is_watch || live <= named.len() as u64) && backlog <= PREVIEWED_FIELDS_MAX
         {
             awaited.push(earliest(key.clone(), backlog));
             continue;
@@ -242,7 +241,7 @@ impl Expirer {
 
     /// Notes the hashes that a read has [`watched`]. A backlog that the read does not wait for is left to the schedule.
     pub(super) fn note_watches(&mut self, now: Instant, store: &Store, target: &Target, time: u64) {
-        for (_, key) in watched(target) {
+        for Wanted { key, .. } in watched(target) {
             if store.fields().count_live(key, time).is_some()
                 && store.fields().backlog(key, time) <= PREVIEWED_FIELDS_MAX
             {

@@ -88,7 +88,7 @@ pub(super) fn note_found(rows: &mut Rows, target: &Target, outcome: &Outcome) {
             if let Response::Observed { keys: states, .. }
             | Response::Fetched { keys: states, .. }
             | Response::Timed { keys: states, .. } = &**response
-                && !selections.contains(&Selector::Look) =>
+                && !selections.iter().any(|it| matches!(it, Selector::Look | Selector::Watch)) =>
         {
             let used = keys.iter().zip(states).filter(|(_, state)| matches!(state, Observed::Present(_)));
             used.for_each(|(wanted, _)| rows.note_read(&wanted.key));

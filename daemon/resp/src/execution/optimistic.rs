@@ -447,6 +447,7 @@ impl Txn {
             }
             _ if self.is_unlatched_read() && self.hottest_key(cx).is_some() => Ok(self.read_pinned(cx)),
             // The commit or a validation exposes a stale read.
+        wants.is_watch = wants.is_timed && matches!(self.units[0].kind, Kind::Watch);
             _ if may_write => Ok(self.read(cx, Mode::Peek)),
             _ => Ok(self.read(cx, Mode::Confirmed)),
         }

@@ -209,6 +209,8 @@ pub(super) struct Wants {
     pub(super) last: Option<Bytes>,
     /// Whether caches must not count the reads as uses.
     pub(super) is_look: bool,
+    /// Whether the round reads for a `WATCH`.
+    pub(super) is_watch: bool,
     /// Whether the leaders tell their [moments](Moment).
     pub(super) is_timed: bool,
     /// Whether the round only confirms what earlier ones have read, and so needs no moments.
@@ -249,7 +251,7 @@ impl Wants {
 
     /// How many selectors a request for so many keys needs besides those of rows.
     fn further_selectors(&self, keys: usize) -> usize {
-        // The last two are `Selector::Look`, and `Selector::Dates` or `Selector::Moment`.
+        // The last two are `Selector::Look` or `Selector::Watch`, and `Selector::Dates` or `Selector::Moment`.
         self.pinnings.len().min(keys) + self.due_at.len().min(keys) + 2
     }
 
@@ -387,7 +389,9 @@ impl Round {
                 (0..).zip(&part).filter_map(|(key, at)| Some(Selector::DueAt(key, self.wants.due_at[*at]?)));
             selections.extend(due_at);
         }
-        if self.wants.is_look {
+        if self.wants.is_watch {
+            selections.push(Selector::Watch);
+        } else if self.wants.is_look {
             selections.push(Selector::Look);
         }
         selections.push(if self.wants.is_timed { Selector::Moment } else { Selector::Dates });

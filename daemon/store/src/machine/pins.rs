@@ -8,9 +8,21 @@ use haystack_wire::message::fetch::{Pinning, Selector};
 use super::Store;
 
 impl Store {
+    /// Keeps an exact account of the removals of those of these keys that are absent.
+    fn watch_absent(&mut self, keys: &[Wanted]) {
+        for Wanted { key, .. } in keys {
+            if self.keys.item(key, false, self.clock()).is_none() {
+                self.keys.rows.removals.watch(key);
+            }
+        }
+    }
+
     /// Pins and renews what a read has asked for. Call this right after answering it, at the same `time`.
     pub fn pin(&mut self, keys: &[Wanted], selections: &[Selector], time: u64) {
         for selector in selections {
+            if *selector == Selector::Watch {
+                self.watch_absent(keys);
+            }
             let Selector::Pin(at, pinning) = *selector else { continue };
             let Some(Wanted { key, .. }) = keys.get(at as usize) else { continue };
             if let Pinning::AsOf(index) = pinning {

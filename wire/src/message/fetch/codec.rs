@@ -38,6 +38,7 @@ impl From<Selector> for Selection {
             Selector::Look => Self { key: LOOK_KEY, select: Select::Preview, ahead: 0 },
             Selector::Dates => Self::DATES,
             Selector::Moment => Self { key: 0, select: Select::Time(None), ahead: 0 },
+            Selector::Watch => Self { key: 0, select: Select::Time(None), ahead: 1 },
             Selector::DueAt(key, time) => Self { key, select: Select::Time(Some(time)), ahead: 0 },
         }
     }
@@ -51,6 +52,7 @@ impl From<Selection> for Selector {
             Select::Preview if key == LOOK_KEY => Self::Look,
             Select::Dates if selection.ahead == 1 => Self::Parts(key),
             Select::Dates if selection == Selection::DATES => Self::Dates,
+            Select::Time(None) if selection.ahead == 1 => Self::Watch,
             Select::Time(None) => Self::Moment,
             Select::Time(Some(time)) => Self::DueAt(key, time),
             Select::Range { index: Index::Names, from: End::Front, skip: PIN_SKIP, count: 0 } => {

@@ -15,8 +15,8 @@
 //!
 //! The guard is not logged, yet it holds through a change of leader, because an entry is decided only together with those
 //! before it. After a refusal, the optimistic transaction takes a latch and reads again, and that read decides whether
-//! `EXEC` aborts. Replicas remember removals in hash buckets (`daemon/store/src/removals.rs`), so an untouched key can
-//! appear changed after a collision, or after the leader has loaded a snapshot or checkpoint.
+//! `EXEC` aborts. The leader that has served the `WATCH` knows the key's removals exactly (`daemon/store/src/removals.rs`).
+//! To its successor, an untouched key can appear changed.
 
 use bytes::Bytes;
 use haystack_client_core::data::{Absences, Answer, Commit};

@@ -330,6 +330,7 @@ fn instants_and_leases() {
     let date = Date::new(7);
     check(&[(Expiry::Since { time: 1000, ttl_ms: 0, date }, "05 43e8 00 01 0000000000000007")]);
     check(&[(Selector::Moment, "00 08 00 00"), (Selector::DueAt(3, 1000), "03 08 01 43e8 00")]);
+    check(&[(Selector::Watch, "00 08 00 01")]);
     let moment = Moment { time: 1000, date: None };
     check(&[
         (

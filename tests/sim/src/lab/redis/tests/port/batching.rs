@@ -24,6 +24,17 @@ fn exec_aborts_if_an_absent_watched_key_was_set_and_deleted() {
 }
 
 #[test]
+#[ignore = "tests/run long"]
+fn writes_of_other_keys_do_not_abort_a_transaction_that_watches_absent_keys() {
+    let store = Settings::single(1).start();
+    let [watcher, writer] = &mut [0, 0].map(|daemon| store.raw(daemon));
+    check(watcher, &format!("WATCH {}", each(200, "order#")), "+OK");
+    load(writer, "MSET", "lock# 1", 20_000);
+    load(writer, "DEL", "lock#", 20_000);
+    check(watcher, "MULTI; SET order1 1; EXEC", "*1 +OK");
+}
+
+#[test]
 fn pipelined_writes_of_a_key_have_increasing_fencing_tokens() {
     let store = Store::start();
     let replies = pipeline(&mut store.raw(0), "SET k a NX\nHAYSTACK.TOKEN k a\nSET k b\nHAYSTACK.TOKEN k b");
