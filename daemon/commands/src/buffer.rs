@@ -186,6 +186,9 @@ struct Cell {
     /// Whether the key existed when it was read.
     is_stored: bool,
     is_written: bool,
+    /// The [part](WriteBuffer::end_part) that has last written the key.
+    #[serde(skip)]
+    writer: u32,
     has_new_deadline: bool,
     /// Set while only patches have changed a string that was read whole. An interpreter commits nothing, and needs none.
     #[serde(skip)]
@@ -238,6 +241,11 @@ impl Cell {
             entry.date = expiry.date();
             self.has_new_deadline = true;
         }
+    }
+
+    /// Whether an earlier part than this one has written the key.
+    const fn is_written_before(&self, part: u32) -> bool {
+        self.is_written && self.writer != part
     }
 
     /// Deletes the key, and returns its previous state.
@@ -305,6 +313,12 @@ pub struct WriteBuffer {
     emptied: Vec<Bytes>,
     /// Whether a command has removed a row.
     has_removed: bool,
+    /// The number of [parts](Self::end_part) that have ended.
+    #[serde(skip)]
+    part: u32,
+    /// Whether two parts have written one key, so that the net change hides a write.
+    #[serde(skip)]
+    pub has_merged: bool,
     read_bytes: usize,
     written_bytes: usize,
     writes: u64,
@@ -433,6 +447,11 @@ impl WriteBuffer {
         })
     }
 
+    /// Ends a command, script or transaction that is independent of those that follow.
+    pub const fn end_part(&mut self) {
+        self.part += 1;
+    }
+
     /// Whether a command has changed the key.
     #[inline]
     pub fn is_written(&self, key: &Bytes) -> bool {
@@ -536,9 +555,16 @@ impl WriteBuffer {
             self.written_bytes += key.len();
             journal.push((key.clone(), write.clone()));
         }
-        let taken =
-            if let Write::Take(from) = &write { self.cells.get_mut(from).map(Cell::take) } else { None };
+        let mut taken = None;
+        if let Write::Take(from) = &write
+            && let Some(source) = self.cells.get_mut(from)
+        {
+            self.has_merged |= source.is_written_before(self.part);
+            taken = Some(source.take());
+            source.writer = self.part;
+        }
         let Some(cell) = self.cells.get_mut(key) else { return };
+        self.has_merged |= cell.is_written_before(self.part);
         match (write, &mut cell.draft) {
             (Write::Put(value, expiry), _) => {
                 self.meter.free(cell.entry.as_ref().map_or(0, |old| costs::own_bytes(&old.value)));
@@ -593,6 +619,7 @@ impl WriteBuffer {
             (Write::Metadata(_) | Write::Row(..) | Write::Cut(_), None) => return,
         }
         cell.is_written = true;
+        cell.writer = self.part;
         if let Some(entry) = &mut cell.entry {
             entry.token = None;
         }

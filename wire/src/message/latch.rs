@@ -20,8 +20,8 @@ pub const HOLD_MAX_MS: u32 = 2000;
 pub struct CommitOptions {
     /// The latch that this commit uses and ends.
     pub latch: Option<u64>,
-    /// Whether the transaction merges independent writes. If one of its keys is watched, it is declined,
-    /// because the watcher would see only the net change.
+    /// Whether the transaction merges independent writes of one key. If any of its keys is watched, it is declined,
+    /// because the watcher might see only the net change.
     pub is_merged: bool,
     /// Whether the call is refused as `Overloaded` instead of waiting for a lock or for another client's latch. A call
     /// that never waits cannot deadlock, so it may be sent out of slot order.

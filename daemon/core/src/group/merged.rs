@@ -1,4 +1,4 @@
-//! Keeps transactions that merge independent writes away from watched keys, whose watchers must see every write.
+//! Keeps transactions that merge independent writes of one key away from watched keys, whose watchers must see every write.
 
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;

@@ -41,17 +41,6 @@ impl Subject {
     }
 }
 
-/// The start of the message with which a check reports a fault that is yet to be fixed.
-const KNOWN_FAULT: &str = "known fault: ";
-
-/// How a check must end on one cluster.
-#[derive(Clone, Copy)]
-enum Expected {
-    Success,
-    /// A panic whose message starts with [`KNOWN_FAULT`], as with `#[should_panic]`.
-    KnownFault,
-}
-
 /// Runs checks on the used and the new cluster, and collects their failures.
 struct Examination {
     subjects: [(&'static str, Subject); 2],
@@ -61,30 +50,16 @@ struct Examination {
 impl Examination {
     /// Runs a check that must succeed on both clusters, with equal results.
     fn check<T: PartialEq + Send + Debug>(&mut self, name: &str, check: impl Fn(&Subject) -> T + Sync) {
-        self.expect(name, [Expected::Success; 2], check);
-    }
-
-    /// Like [`Self::check`], with the expected end on the used cluster and that on the new one.
-    fn expect<T: PartialEq + Send + Debug>(
-        &mut self,
-        name: &str,
-        expected: [Expected; 2],
-        check: impl Fn(&Subject) -> T + Sync,
-    ) {
         let outcomes = thread::scope(|scope| {
             let threads =
                 self.subjects.each_ref().map(|(_, subject)| scope.spawn(|| outcome(|| check(subject))));
             threads.map(|thread| thread.join().unwrap())
         });
         println!("{name}: {:.300}", format!("{outcomes:?}"));
-        for (((cluster, _), expected), outcome) in self.subjects.iter().zip(expected).zip(&outcomes) {
-            let failure = match (expected, outcome) {
-                (Expected::Success, Ok(_)) => continue,
-                (Expected::KnownFault, Err(message)) if message.starts_with(KNOWN_FAULT) => continue,
-                (Expected::KnownFault, Ok(_)) => "the known fault is gone, so expect success",
-                (_, Err(message)) => message,
-            };
-            self.failures.push(format!("{name}, on the {cluster} cluster: {failure:.2000}"));
+        for ((cluster, _), outcome) in self.subjects.iter().zip(&outcomes) {
+            if let Err(failure) = outcome {
+                self.failures.push(format!("{name}, on the {cluster} cluster: {failure:.2000}"));
+            }
         }
         if let [Ok(used), Ok(new)] = outcomes
             && used != new
@@ -105,8 +80,6 @@ fn outcome<T>(check: impl FnOnce() -> T) -> Result<T, String> {
 #[test]
 #[ignore = "tests/run e2e: needs redis-server and Valkey 9"]
 fn used_cluster_behaves_like_a_new_one() {
-    use Expected::KnownFault;
-
     let used = life::used();
     let new = life::new_like(&used);
     let mut both = Examination { subjects: [("used", used), ("new", new)], failures: Vec::new() };
@@ -122,8 +95,8 @@ fn used_cluster_behaves_like_a_new_one() {
     both.check("expiry", deadlines::check_expiry);
     both.check("old deadlines", deadlines::check_old);
     both.check("log entries per pipeline", pipelines::count_entries);
-    both.expect("pipelines under a watcher", [KnownFault; 2], pipelines::check_under_watcher);
-    both.expect("pipelines after a watcher", [KnownFault; 2], pipelines::check_after_watcher);
+    both.check("pipelines under a watcher", pipelines::check_under_watcher);
+    both.check("pipelines after a watcher", pipelines::check_after_watcher);
     // The comparisons delete all keys, so they follow the checks that need the large store.
     for (name, comparison) in comparisons::ALL {
         both.check(name, |subject| comparison(&subject.store));

@@ -4,6 +4,7 @@
 //! of those values.
 
 use std::collections::BTreeSet;
+use std::hash::BuildHasher;
 
 use haystack_client_core::data::{Answer, Commit, Request};
 use haystack_commands::op::Op;
@@ -12,6 +13,7 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::message::client::Write;
 use haystack_wire::message::data::{Action, Item, OpResult, Transaction, Verdict};
 use haystack_wire::message::latch::CommitOptions;
+use rustc_hash::FxBuildHasher;
 
 use super::Executor;
 use super::blind_writes::sole_request;
@@ -58,9 +60,18 @@ impl Unit {
     }
 }
 
-/// The commit of a direct transaction, which `is_merged` if it has the writes of independent commands.
+/// Whether a transaction may write a key twice. It compares hashes, which sort faster than keys.
+fn rewrites_key(transaction: &Transaction) -> bool {
+    let writes = transaction.then.iter().filter(|op| !op.action.is_read());
+    let mut hashes = Vec::from_iter(writes.map(|op| FxBuildHasher.hash_one(&op.key)));
+    hashes.sort_unstable();
+    hashes.array_windows().any(|[a, b]| a == b)
+}
+
+/// The commit of a direct transaction, which `is_shared` if it has the writes of independent commands.
 #[inline]
-pub(super) fn direct_commit(backend: &Backend, transaction: Transaction, is_merged: bool) -> Commit {
+pub(super) fn direct_commit(backend: &Backend, transaction: Transaction, is_shared: bool) -> Commit {
+    let is_merged = is_shared && rewrites_key(&transaction);
     let no_unacked = if backend.redelivers { removed_keys(&transaction) } else { Default::default() };
     Commit {
         options: CommitOptions { is_merged, no_unacked, ..CommitOptions::default() },
@@ -80,8 +91,8 @@ impl Executor {
             Ok(transaction) => transaction,
             Err(failure) => return self.fail(backend, unit, failure),
         };
-        let is_merged = unit.is_pipeline() && unit.ops().filter(|op| op.writes()).count() > 1;
-        let mut commit = direct_commit(backend, transaction, is_merged);
+        let is_shared = unit.is_pipeline() && unit.ops().filter(|op| op.writes()).count() > 1;
+        let mut commit = direct_commit(backend, transaction, is_shared);
         if let Some(earlier) = unit.order.after.filter(|_| !mutated!(backend, EarlyUnitUnordered)) {
             commit
                 .after

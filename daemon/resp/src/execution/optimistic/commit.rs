@@ -205,7 +205,7 @@ impl Txn {
         };
         let options = CommitOptions {
             latch: self.latch.id,
-            is_merged: self.evaluation.writers.len() > 1,
+            is_merged: self.evaluation.buffer.has_merged,
             // A full store refuses a merged commit that grows. Its commands then run alone, and only consumers succeed.
             is_draining: self.evaluation.writers.len() == 1
                 && transaction

@@ -161,6 +161,10 @@ impl Evaluation {
         if has_written && (unit.is_pipeline() || self.writers.last() != Some(&self.results.len())) {
             self.writers.push(self.results.len());
         }
+        let next = self.replies.len() + 1;
+        if next == unit.steps.len() || unit.may_end_before(next) {
+            self.buffer.end_part();
+        }
         self.publishers.resize(self.buffer.outbox.publications.len(), self.results.len());
         self.finished_steps += u32::from(self.buffer.misses.is_empty());
         self.reply_bytes += reply.size();

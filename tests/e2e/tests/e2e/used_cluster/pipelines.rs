@@ -60,7 +60,7 @@ pub(super) fn check_under_watcher(subject: &Subject) {
     let unwatched = entries(subject, 0, "unwatched/", PIPELINES[0]);
     assert!(
         watched <= unwatched,
-        "known fault: under a watcher, a pipeline takes {watched} log entries instead of {unwatched}"
+        "under a watcher, a pipeline takes {watched} log entries instead of {unwatched}"
     );
 }
 
@@ -70,6 +70,6 @@ pub(super) fn check_after_watcher(subject: &Subject) {
     let unwatched = entries(subject, 0, "never-watched/", PIPELINES[0]);
     assert!(
         abandoned <= unwatched,
-        "known fault: after a watcher has left, a pipeline takes {abandoned} log entries instead of {unwatched}"
+        "after a watcher has left, a pipeline takes {abandoned} log entries instead of {unwatched}"
     );
 }

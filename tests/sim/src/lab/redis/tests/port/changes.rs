@@ -505,3 +505,31 @@ fn an_outage_is_not_reported_as_an_absence_of_changes() {
     store.until("a write", || ask(redis, "SET k 1") == "+OK");
     assert_eq!(watcher.call(redis, "BLOCK 0")[0], "put k 1");
 }
+
+#[test]
+fn a_pipeline_shares_its_commit_under_a_watcher_unless_it_writes_a_key_twice() {
+    let store = Store::start();
+    let [app, redis] = &mut [0, 1].map(|daemon| store.raw(daemon));
+    let mut watcher = Watcher::synced(redis, "routes/");
+    let mut write = |commands: &[&str], rounds| {
+        let each_key = |key| commands.iter().map(move |it| it.replace('#', &format!("{key}")));
+        let lines = Vec::from_iter((0..rounds).flat_map(each_key));
+        let work = store.work(|| assert!(!app.pipeline(&lines.join("; ")).contains('-')));
+        let mut events = 0;
+        while let new @ 1.. = watcher.call(redis, "BLOCK 1000").len() {
+            events += new;
+        }
+        (events, work.entries)
+    };
+    for command in
+        ["SET routes/s# 1", "HSET routes/h# f 1", "MULTI; SET routes/m# 1; APPEND routes/m# 2; EXEC"]
+    {
+        let (events, entries) = write(&[command], 100);
+        assert!(events == 100 && entries <= 20, "{command}: {events} events in {entries} entries");
+    }
+    assert_eq!(write(&["SET routes/t# 1", "SET routes/t# 2"], 5).0, 10);
+    assert_eq!(
+        write(&["HSET routes/{a}u# f 1", "RENAME routes/{a}u# routes/{a}v#", "HSET routes/{a}u# f 1"], 5).0,
+        20
+    );
+}
