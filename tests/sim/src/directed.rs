@@ -375,6 +375,7 @@ table! {
         ScopeUndrained => Workload::Redis("listings"),
         ScopeUnchecked => Workload::Redis("listings"),
         ListingOutsideScope => Workload::Redis("listings"),
+        ListingSpansWrites => Workload::Redis("listings"),
         SyncedBeforeReplay => Workload::Combined([Feature::Mirrors, Feature::Splits]),
         FenceOnlySamePartition => Workload::Combined([Feature::Redis, Feature::StalledDisks]),
         FlushHidesLaterWrites => Workload::Combined([Feature::Flushes, Feature::Upgrade]),

@@ -549,6 +549,8 @@ mutations! {
         ScopeUnchecked,
         /// An optimistic transaction lists keys outside the scopes of its latch.
         ListingOutsideScope,
+        /// `KEYS` and `DBSIZE` combine pages that show different states.
+        ListingSpansWrites,
         /// A flush also hides keys that are written after it.
         FlushHidesLaterWrites,
         /// A repeated flush is applied again.

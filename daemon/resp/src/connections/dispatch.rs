@@ -208,12 +208,13 @@ impl Connection {
                 user.check_right(user.rights.read, command.name)?;
                 let keyspace = Keyspace::selected(context, &user.prefixes);
                 let cursors = shared.pool.cursors.read();
-                Ok(Work::Walk(Box::new(match listing {
+                let walk = match listing {
                     Alone::Keys => Walk::new(Goal::List, keyspace, Some(words[1].clone()))?,
                     Alone::DbSize => Walk::new(Goal::Count, keyspace, None)?,
                     Alone::RandomKey => Walk::random(keyspace, &cursors, &mut shared.backend)?,
                     _ => Walk::scan(words, keyspace, &cursors)?,
-                })))
+                };
+                Ok(Work::Walk(Box::new(walk.with_mutations(shared.backend.mutations))))
             }
             _ => unreachable!("the other kinds have begun already"),
         }

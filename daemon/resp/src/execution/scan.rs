@@ -1,5 +1,6 @@
 //! `SCAN`, `KEYS`, `RANDOMKEY`, `DBSIZE` and the flushes, which walk the partitions one page at a time. A flush
-//! needs pages only where it cannot [take one log entry](super::flush).
+//! needs pages only where it cannot [take one log entry](super::flush). If the pages of `KEYS` or `DBSIZE` show different
+//! states, the command runs again as a transaction.
 //!
 //! A daemon that does not know a [cursor's](super::cursors) key searches the partition for it, over as many commands as
 //! that takes. If the key is gone, the partition starts again: `SCAN` may repeat keys.
@@ -15,7 +16,7 @@ use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Limit, OK, Reply, SYNTAX, lowercase};
 use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::Instant;
-use haystack_wire::ids::{GroupId, Slot};
+use haystack_wire::ids::{GroupId, LogIndex, Slot};
 use haystack_wire::internal::unacked_queue;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{
@@ -92,6 +93,8 @@ pub(crate) struct Walk {
     pub(crate) flusher: Flusher,
     /// Whether the walk is for a flush, and so omits named locks.
     is_for_flush: bool,
+    /// Whether the walk fails unless all its pages show one state.
+    is_atomic: bool,
     mutations: Mutations,
 }
 
@@ -106,6 +109,13 @@ pub(crate) struct Status {
     pub(crate) is_flushing: bool,
     /// The time from which a scan returns what it has.
     pub(crate) late_from: Option<Instant>,
+}
+
+/// Moves a unit to the bulk lane, where it can isolate its listings.
+pub(super) fn lists_keys() -> Failure {
+    Limit::ReadRounds.error(
+        "ERR the transaction or script had no effect: it lists keys, and so must run by itself; send it again",
+    )
 }
 
 fn type_name(kind: Option<Type>) -> &'static str {
@@ -158,13 +168,23 @@ impl Walk {
             count: 0,
             flusher: Flusher::default(),
             is_for_flush: false,
+            is_atomic: false,
             mutations: Mutations::none(),
         })
     }
 
-    /// The pattern of a `KEYS` command.
-    pub(crate) fn listed_pattern(&self) -> Option<&Bytes> {
-        self.pattern.as_ref().filter(|_| self.goal == Goal::List)
+    /// The words of a `KEYS` or `DBSIZE` command.
+    pub(crate) fn listing_words(&self) -> Option<Vec<Bytes>> {
+        match self.goal {
+            Goal::List => Some(vec!["keys".into(), self.pattern.clone()?]),
+            Goal::Count => Some(vec!["dbsize".into()]),
+            _ => None,
+        }
+    }
+
+    /// Makes a `KEYS` or `DBSIZE` give up if it cannot show one instant. It must then run in a transaction.
+    pub(crate) const fn require_atomicity(&mut self) {
+        self.is_atomic = matches!(self.goal, Goal::List | Goal::Count);
     }
 
     /// Sets the most bytes that the names may count for.
@@ -271,6 +291,7 @@ impl Walk {
             self.flusher.run(io, &self.keyspace, slots).await?;
             self.status.write().is_flushing = false;
         }
+        let mut previous = None;
         while let Some(mut query) = self.next_query(&*io.map().await?) {
             if self.is_for_flush
                 && let Query::List { slots, prefix, after, limit, .. } = query
@@ -279,9 +300,17 @@ impl Walk {
             }
             let start =
                 self.writes().then(|| (self.range, self.position.after.clone(), self.hidden_until.clone()));
-            match self.read_page(io, query).await {
+            let slots = self.slots;
+            let at = match self.read_page(io, query).await {
                 Err(Failure::Split) => continue,
                 result => result?,
+            };
+            // Pages show the same state if they come from one partition, and it has applied no entry in between.
+            if previous.replace((slots, at)).is_some_and(|earlier| earlier != (slots, at) || at.is_none())
+                && self.is_atomic
+                && !mutated!(self, ListingSpansWrites)
+            {
+                return Err(lists_keys());
             }
             self.check_size()?;
             self.status.write().bytes = self.bytes;
@@ -401,18 +430,20 @@ impl Walk {
         })
     }
 
-    async fn read_page(&mut self, io: &Io, query: Query) -> Result<(), Failure> {
+    /// Returns the log position of the page, if it has one.
+    async fn read_page(&mut self, io: &Io, query: Query) -> Result<Option<LogIndex>, Failure> {
         let Answer::Response(response) = ask(io, Request::Query(query), self.flushed_slot()).await? else {
             return Err(Failure::unexpected());
         };
-        match response {
-            Response::Census(census) => {
-                self.count = self.count.saturating_add_unsigned(census.of(self.keyspace.database()).keys);
-                self.pass_slots(census.slots.last);
-            }
-            response => self.on_page(Page::of(response).ok_or_else(Failure::unexpected)?),
+        if let Response::Census(census) = response {
+            self.count = self.count.saturating_add_unsigned(census.of(self.keyspace.database()).keys);
+            self.pass_slots(census.slots.last);
+            return Ok(None);
         }
-        Ok(())
+        let page = Page::of(response).ok_or_else(Failure::unexpected)?;
+        let at = page.at;
+        self.on_page(page);
+        Ok(at)
     }
 
     fn check_size(&mut self) -> Result<(), Failure> {

@@ -98,8 +98,6 @@ pub(crate) struct BulkState {
     /// The limit of the ordinary lane that the unit has exceeded.
     pub(crate) exceeded: Option<Limit>,
     pub(crate) sizing: Sizing,
-    /// Whether the unit is a `KEYS` outside any transaction, which need not be isolated.
-    pub(crate) is_walk: bool,
 }
 
 /// What a unit's steps mean together.

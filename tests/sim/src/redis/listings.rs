@@ -94,7 +94,12 @@ pub(super) async fn list(mut io: Connection) -> Check {
 async fn list_and_add(io: &mut Connection) -> Check {
     let writes = io.dice.chance(850_000);
     let halves = halves(io);
-    // A single line might run outside any transaction.
+    if io.dice.chance(250_000) {
+        // A single line may run outside any transaction. This one lists both halves.
+        let prefix = halves[0][..halves[0].len() - 1].to_owned();
+        return run(io, &[format!("KEYS {prefix}*")], vec![prefix], Vec::new()).await.map(drop);
+    }
+    // A lone `SCAN` might run outside any transaction, and is then not atomic.
     let count = if writes && io.dice.coin() { 1 } else { 2 };
     let prefixes = halves[..count].to_vec();
     let written = &halves[io.dice.index(2)];

@@ -227,6 +227,10 @@ impl Connection {
     fn start_walk(&mut self, shared: &mut Shared, mut walk: Box<Walk>) {
         let share = self.deadline.saturating_since(self.started) / TIMEOUT_SHARE;
         walk.status.write().late_from = Some(self.started + share);
+        // The cluster port lists only this daemon's slots, as a node of Redis Cluster does.
+        if self.session.port == Port::Standalone && shared.backend.limits.policy().escalates {
+            walk.require_atomicity();
+        }
         let walking = Walking {
             status: walk.status.clone(),
             writes: walk.writes(),
@@ -279,9 +283,9 @@ impl Connection {
             Some((walk, Err(Failure::Refused(error))))
                 if error.moves_to_bulk_lane(&shared.backend.limits)
                     && self.session.port == Port::Standalone
-                    && let Some(pattern) = walk.listed_pattern().cloned() =>
+                    && let Some(words) = walk.listing_words() =>
             {
-                self.list_in_bulk(shared, pattern)
+                self.list_in_bulk(shared, words)
             }
             Some((_, Err(failure))) => {
                 self.arrival.is_writing = false;
@@ -290,14 +294,13 @@ impl Connection {
         }
     }
 
-    /// Repeats a `KEYS` command in the bulk lane.
-    fn list_in_bulk(&mut self, shared: &mut Shared, pattern: Bytes) {
+    /// Repeats a `KEYS` or `DBSIZE` command as a transaction in the bulk lane.
+    fn list_in_bulk(&mut self, shared: &mut Shared, words: Vec<Bytes>) {
         let Some(user) = &self.session.user else { return };
-        let words = vec!["keys".into(), pattern];
         let prefixes = user.prefixes.clone();
         let listing = Listing { words, database: self.session.database, prefixes };
         let mut unit = self.unit(vec![Step::Op(Op::List(Box::new(listing)))]);
-        unit.make_bulk().is_walk = true;
+        unit.make_bulk();
         self.running_bytes = 0;
         self.start(shared, Work::Unit(unit, Form::Single));
     }

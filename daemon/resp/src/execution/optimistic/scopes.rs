@@ -28,7 +28,6 @@ use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
 use haystack_commands::buffer::{Listing, Listings};
 use haystack_commands::locked::Locked;
-use haystack_commands::protocol::Limit;
 use haystack_instrument::mutate;
 use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;
@@ -48,6 +47,7 @@ use super::lister::scopes_of;
 use super::{Context, Phase, Progress, Txn, TxnResult, is_contended};
 use crate::execution::backend::{Failure, Outcome, Owner, Reader};
 use crate::execution::bulk_wait::BulkWait;
+use crate::execution::scan::lists_keys;
 use crate::execution::snapshot::Mode;
 use crate::execution::task::{Call, Io, Task};
 
@@ -249,13 +249,8 @@ impl Txn {
         if listings.iter().all(|listing| listing.idle_name().is_some()) {
             return Ok(false);
         }
-        if self.units[0].bulk().is_some_and(|it| it.is_walk) {
-            return Ok(false);
-        }
         if !self.policy().renews_latches {
-            return Err(Limit::ReadRounds.error(
-                "ERR the transaction or script had no effect: it lists keys, and so must run by itself; send it again",
-            ));
+            return Err(lists_keys());
         }
         let is_first = self.scopes.is_empty();
         let mut has_grown = false;
@@ -277,9 +272,7 @@ impl Txn {
         self.latch.count += 1;
         let mut keys: Vec<_> =
             self.inputs.needs.keys().filter(|key| !self.scopes.covers(key)).cloned().collect();
-        keys.sort_by_key(|key| {
-            self.inputs.discovered.contains(key) && !is_contended(cx.contended, cx.now, key)
-        });
+        keys.sort_by_key(|key| self.inputs.discovered.contains(key) && !is_contended(cx.contended, cx.now, key));
         let wanted = (self.scopes.list.clone(), keys);
         let mut task = Task::new(|io| take(io, latch, wanted, self.scopes.visits.clone()));
         let result = self.resume(cx, &mut task, None);

@@ -77,6 +77,32 @@ fn a_key_that_moves_between_partitions_is_listed_and_counted_once() {
             let script = "return {#redis.call('KEYS', '*'), redis.call('DBSIZE'), #redis.call('SCAN', 0)[2]}";
             assert_eq!(call(redis, &["EVAL_RO", script, "0"]).await.to_string(), "*3 :8 :8 :8");
         }
+        for _ in 0..20 {
+            assert_eq!(call(redis, &["KEYS", "*"]).await.line, "*8");
+            assert_eq!(call(redis, &["DBSIZE"]).await.line, ":8");
+        }
+    });
+}
+
+#[test]
+#[ignore = "tests/run long"]
+fn a_key_that_moves_between_pages_is_listed_once() {
+    let store = Settings { partitions: 1, ..Settings::default() }.start();
+    load(&mut store.raw(0), "MSET", "m:# v", 10_000);
+    let name = |client, round: usize| format!("{}:order{client}", ["active", "waiting"][round % 2]);
+    (1..9).for_each(|client| check(&mut store.raw(0), &format!("SET {} 1", name(client, 0)), "+OK"));
+    let quiet = store.work(|| assert_eq!(store.raw(0).call(&["KEYS", "*order*"]).line, "*8"));
+    assert_eq!(quiet.latches, 0);
+    let rename = async |redis: &mut Raw, client, round| {
+        assert_eq!(
+            call(redis, &["RENAME", &name(client, round), &name(client, round + 1)]).await.line,
+            "+OK"
+        );
+    };
+    beside_writes(&store, rename, async |redis| {
+        for _ in 0..10 {
+            assert_eq!(call(redis, &["KEYS", "*order*"]).await.line, "*8");
+        }
     });
 }
 
