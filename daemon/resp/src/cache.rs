@@ -26,6 +26,10 @@ impl<K: Clone + Ord, V> Cache<K, V> {
         self.entries.get(key)
     }
 
+    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        self.entries.get_mut(key)
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }

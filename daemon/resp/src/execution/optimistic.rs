@@ -18,6 +18,7 @@
 
 mod bulk;
 mod commit;
+mod contention;
 mod demands;
 mod effort;
 mod evaluation;
@@ -64,6 +65,7 @@ use super::task::Task;
 use super::unit::{Done, Kind, Method, Route, Unit, Watch};
 use crate::cache::Cache;
 pub(super) use bulk::fits_bulk_entry;
+pub(super) use contention::Contended;
 use effort::Effort;
 pub(super) use evaluation::Evaluation;
 use following::Link;
@@ -76,8 +78,6 @@ use searches::Searches;
 use unacked::UnackedSearch;
 pub(super) use unacked::removed_keys;
 
-/// After a conflict on a key, transactions that use it take a latch at once for this long.
-const CONTENDED_TIME: Duration = Duration::from_secs(1);
 /// The number of a transaction's latches that omit its discovered keys.
 const NARROW_LATCHES: u32 = 2;
 /// A transaction with more discovered keys keeps them for all its latches, since finding them again would take long.
@@ -96,8 +96,7 @@ const STALLED_TIME: Duration = Duration::from_secs(1);
 pub(super) struct Context<'a> {
     pub(super) now: Instant,
     pub(super) backend: &'a mut Backend,
-    /// The keys that caused conflicts, each with the time until which it counts as contended.
-    pub(super) contended: &'a mut Cache<Bytes, Instant>,
+    pub(super) contended: &'a mut Contended,
     /// The keys that have changed during a read, each with the time until which their readers ask for [pins] at once.
     pub(super) changing: &'a mut Cache<Bytes, Instant>,
     pub(super) pipeline: &'a mut CommitPipeline,
@@ -106,7 +105,7 @@ pub(super) struct Context<'a> {
 
 impl Context<'_> {
     fn mark_contended(&mut self, key: &[u8]) {
-        self.contended.insert(Bytes::copy_from_slice(key), self.now + CONTENDED_TIME, key.len());
+        self.contended.note_conflict(self.now, key);
     }
 }
 
@@ -130,10 +129,6 @@ pub(super) fn too_slow(timeout: Duration) -> Failure {
          raise `resp_timeout`",
         timeout.as_millis()
     ))
-}
-
-pub(super) fn is_contended(contended: &Cache<Bytes, Instant>, now: Instant, key: &Bytes) -> bool {
-    contended.get(key).is_some_and(|until| now < *until)
 }
 
 /// The keys that a round has found changed. It must have read the `earlier` keys, in their order.
@@ -400,7 +395,7 @@ impl Txn {
         self.latch.is_held()
             && !self.policy().renews_latches
             && !self.inputs.needs.contains_key(key)
-            && is_contended(cx.contended, cx.now, key)
+            && cx.contended.has(cx.now, key)
             && partition().is_some_and(|it| Some(it.slots().last) < self.inputs.last_slot())
     }
 
@@ -422,7 +417,7 @@ impl Txn {
     pub(super) fn start(&mut self, cx: &mut Context<'_>) -> TxnResult {
         if self.units.len() > 1 {
             // The mark must not expire while the keys are busy, since new units would then bypass their queues.
-            self.units[0].contention.hot_keys.iter().for_each(|(key, _)| cx.mark_contended(key));
+            self.units[0].contention.hot_keys.iter().for_each(|(key, _)| cx.contended.renew(cx.now, key));
         }
         if !self.units.iter().all(Unit::is_use) {
             self.inputs.uses = Uses::under(&cx.backend.cache_rules.read());
@@ -440,14 +435,9 @@ impl Txn {
             _ if self.policy().renews_latches && self.units[0].contention.is_contested => {
                 Ok(self.take_latch(cx))
             }
-            _ if self.may_take_latch()
-                && self.inputs.needs.keys().any(|key| is_contended(cx.contended, cx.now, key)) =>
-            {
-                Ok(self.take_latch(cx))
-            }
+            _ if self.may_take_latch() && self.expects_conflict(cx) => Ok(self.take_latch(cx)),
             _ if self.is_unlatched_read() && self.hottest_key(cx).is_some() => Ok(self.read_pinned(cx)),
             // The commit or a validation exposes a stale read.
-        wants.is_watch = wants.is_timed && matches!(self.units[0].kind, Kind::Watch);
             _ if may_write => Ok(self.read(cx, Mode::Peek)),
             _ => Ok(self.read(cx, Mode::Confirmed)),
         }
@@ -457,6 +447,7 @@ impl Txn {
         self.rounds += 1;
         self.attempt.began.get_or_insert(cx.now);
         wants.is_timed = !wants.is_recheck && cx.backend.level.read().has(Feature::ExactDeadlines);
+        wants.is_watch = wants.is_timed && matches!(self.units[0].kind, Kind::Watch);
         wants.is_look |= self.inputs.uses.is_recording();
         if self.may_follow(cx) {
             wants.for_each_selection(|key, selection| cx.pipeline.widen(key, selection));
@@ -477,11 +468,9 @@ impl Txn {
             if let Mode::Latch { latch, .. } | Mode::Renewable { latch } = mode { Some(latch) } else { None };
         let mut wants = Wants::from(&self.inputs.needs);
         if self.latch.is_held() && self.policy().renews_latches {
-            wants.reserve_only(|key| {
-                !self.inputs.discovered.contains(key) || is_contended(cx.contended, cx.now, key)
-            });
+            wants.reserve_only(|key| !self.inputs.discovered.contains(key) || cx.contended.has(cx.now, key));
         } else if self.latch.is_held() && self.latch.count <= NARROW_LATCHES {
-            wants.reserve_only(|key| is_contended(cx.contended, cx.now, key));
+            wants.reserve_only(|key| cx.contended.has(cx.now, key));
         }
         if self.attempt.is_pinned {
             wants.pin(|_| Some(Pinning::Keep));

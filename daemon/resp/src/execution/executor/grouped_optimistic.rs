@@ -16,7 +16,6 @@ use super::Executor;
 use super::batches::Batch;
 use super::states::{BatchKind, Queue};
 use crate::execution::backend::Backend;
-use crate::execution::optimistic::is_contended;
 use crate::execution::unit::{BATCH_UNITS_MAX, Step, Unit};
 
 /// A unit with more commands has enough work to run alone.
@@ -37,9 +36,8 @@ impl Executor {
             && unit.order.after.is_none()
             && unit.uncertain_keys.is_empty();
         unit.for_each_key(|key, _| {
-            is_plain = is_plain
-                && !self.txns.pipeline.writes(key)
-                && !is_contended(&self.txns.contended, backend.now, key)
+            is_plain =
+                is_plain && !self.txns.pipeline.writes(key) && !self.txns.contended.has(backend.now, key)
         });
         // A push may take parked pops along.
         unit.for_each_push(|_, _| is_plain &= self.parking.is_empty());

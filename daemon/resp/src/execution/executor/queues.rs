@@ -9,7 +9,7 @@
 //! a latch for each reader would starve the writers.
 //!
 //! Different gateways contend only with units that are not forwarded. A transaction whose validation fails takes a
-//! latch on its keys, and evaluates again. For the next second, transactions on the changed keys start with a latch.
+//! latch on its keys, and evaluates again. Later transactions may then start with a latch (`optimistic/contention.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

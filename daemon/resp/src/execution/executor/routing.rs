@@ -10,7 +10,6 @@ use haystack_wire::message::blind_write::BlindWrite;
 use super::Executor;
 use super::states::{BatchKind, Probed, Queue, State, WaitFor};
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Outcome, Reader};
-use crate::execution::optimistic::is_contended;
 use crate::execution::snapshot::{Mode, Round, Wants};
 use crate::execution::unit::{Kind, Method, Name, Route, Unit};
 
@@ -127,9 +126,7 @@ impl Executor {
             return if silent.is_empty() { Next::Batch(queue) } else { Next::Probe(Probed::Keys, silent) };
         }
         let is_busy = |key: &Bytes| {
-            self.queues.is_busy(key)
-                || self.txns.pipeline.writes(key)
-                || is_contended(&self.txns.contended, now, key)
+            self.queues.is_busy(key) || self.txns.pipeline.writes(key) || self.txns.contended.has(now, key)
         };
         self.routes.choose(backend, unit, is_busy);
         if let Some((key, group)) = unit.anchor().and_then(|key| Some((key, backend.partition(key)?)))
@@ -157,7 +154,7 @@ impl Executor {
     fn is_contended_read(&self, backend: &Backend, unit: &Unit) -> bool {
         let mut partitions = BTreeSet::new();
         unit.for_each_key(|key, _| {
-            if is_contended(&self.txns.contended, backend.now, key) {
+            if self.txns.contended.has(backend.now, key) {
                 partitions.insert(backend.partition(key));
             }
         });

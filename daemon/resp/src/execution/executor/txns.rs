@@ -12,7 +12,7 @@ use super::{Delegation, Executor};
 use crate::IdMap;
 use crate::cache::Cache;
 use crate::execution::backend::{Backend, Failure, Outcome, Owner, Reader};
-use crate::execution::optimistic::{Context, Evaluation, Progress, Txn, TxnResult, too_slow};
+use crate::execution::optimistic::{Contended, Context, Evaluation, Progress, Txn, TxnResult, too_slow};
 use crate::execution::pipelining::CommitPipeline;
 use crate::execution::sequences::Sequences;
 use crate::execution::unit::{Route, Unit};
@@ -26,8 +26,7 @@ const LIGHT_TXN_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Txns {
     pub(super) running: BTreeMap<u64, Box<Txn>>,
-    /// See [`Context::contended`].
-    pub(super) contended: Cache<Bytes, Instant>,
+    pub(super) contended: Contended,
     /// See [`Context::changing`].
     pub(super) changing: Cache<Bytes, Instant>,
     pub(super) pipeline: CommitPipeline,

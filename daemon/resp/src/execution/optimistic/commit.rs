@@ -268,6 +268,9 @@ impl Txn {
                 Ok(self.on_fenced(&fenced))
             }
             Answer::Executed { at, verdict } => {
+                if matches!(verdict, Verdict::Then(_)) {
+                    cx.contended.note_commit(self.inputs.needs.keys(), self.latch.count > 0);
+                }
                 // The commit has ended the latch in every partition, unless it was a large one.
                 self.latch.id = self.latch.id.filter(|_| self.policy().renews_latches);
                 if matches!(verdict, Verdict::Then(_)) {

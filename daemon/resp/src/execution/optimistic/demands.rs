@@ -20,7 +20,7 @@ use haystack_instrument::mutated;
 
 use super::passes::read_rows_ahead;
 use super::read_ahead::keys_ahead;
-use super::{Context, Phase, Txn, is_contended};
+use super::{Context, Phase, Txn};
 use crate::execution::backend::{Backend, Outcome, Reader};
 use crate::execution::snapshot::{Mode, Round, Seen};
 
@@ -56,7 +56,7 @@ impl Txn {
         let buffer = &self.evaluation.buffer;
         let mut calls = self.evaluation.scripts(&self.units).map(|(call, _)| call);
         let call = calls.nth(script)?;
-        let is_hot = |key: &Bytes| !buffer.has(key) && is_contended(cx.contended, cx.now, key);
+        let is_hot = |key: &Bytes| !buffer.has(key) && cx.contended.has(cx.now, key);
         let is_readable = |key: &Bytes| {
             call.may_use(key)
                 && is_local(cx.backend, key)

@@ -154,6 +154,15 @@ impl Txn {
     /// Whether all keys of a commit lie in one partition that this daemon leads. Only its log orders two commits, and
     /// only a local read is cheap enough to be worth repeating for each.
     pub(super) fn may_pipeline(&self, cx: &Context<'_>, transaction: &Transaction) -> bool {
+        self.is_in_led_partition(cx, transaction.keys().map(|(key, _)| key))
+    }
+
+    /// Whether these keys, and the anchors of forwarded units, lie in one partition that this daemon leads.
+    pub(super) fn is_in_led_partition<'a>(
+        &'a self,
+        cx: &Context<'_>,
+        keys: impl Iterator<Item = &'a Bytes>,
+    ) -> bool {
         let Some(map) = cx.backend.client.map() else {
             return false;
         };
@@ -161,8 +170,7 @@ impl Txn {
             return cx.backend.leads(only.group);
         }
         let anchors = self.units.iter().filter_map(|unit| Some(&unit.remote()?.terms.anchor));
-        let mut groups =
-            transaction.keys().map(|(key, _)| key).chain(anchors).map(|key| cx.backend.partition(key));
+        let mut groups = keys.chain(anchors).map(|key| cx.backend.partition(key));
         groups
             .next()
             .flatten()

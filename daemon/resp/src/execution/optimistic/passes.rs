@@ -21,7 +21,7 @@ use super::evaluation::Evaluation;
 use super::inputs::Supplement;
 use super::lister::Lister;
 use super::searches::Searches;
-use super::{Context, Phase, Progress, Purpose, Txn, TxnResult, check_key_count, is_contended};
+use super::{Context, Phase, Progress, Purpose, Txn, TxnResult, check_key_count};
 use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::snapshot::{Mode, Seen};
 use crate::execution::task::{self, Task};
@@ -268,7 +268,7 @@ impl Txn {
             return Err(Failure::Unsettled);
         }
         if may_requeue && missed.len() <= HOT_KEYS_MAX {
-            let hot = new_keys().filter(|key| is_contended(cx.contended, cx.now, key));
+            let hot = new_keys().filter(|key| cx.contended.has(cx.now, key));
             let hot: Needs = hot.map(|key| (key.clone(), missed[key].clone())).collect();
             if !hot.is_empty() {
                 return Ok(Progress::Requeues(hot));

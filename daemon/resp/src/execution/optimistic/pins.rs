@@ -16,8 +16,9 @@ use haystack_commands::buffer::Needs;
 use haystack_instrument::mutated;
 use haystack_wire::Instant;
 
+use super::contention::CONTENDED_TIME;
 use super::evaluation::Evaluation;
-use super::{Attempt, CONTENDED_TIME, Context, Progress, Purpose, Txn, TxnResult, changed_keys};
+use super::{Attempt, Context, Progress, Purpose, Txn, TxnResult, changed_keys};
 use crate::execution::snapshot::{Mode, Round, Seen, Wants};
 use crate::execution::unit::Kind;
 
@@ -39,9 +40,9 @@ impl Txn {
     pub(super) fn hottest_key(&self, cx: &Context<'_>) -> Option<&Bytes> {
         // Most reads of one partition take one round, with which no write can conflict.
         let has_rounds = !cx.contended.is_empty() && self.inputs.spans_partitions(cx.backend);
-        let marks = [Some(&*cx.changing), has_rounds.then_some(cx.contended)];
-        let until = |key| marks.iter().flatten().filter_map(|marks| marks.get(key)).max();
-        let marked = self.inputs.needs.keys().filter_map(|key| Some((*until(key)?, key)));
+        let until =
+            |key| cx.changing.get(key).copied().max(has_rounds.then(|| cx.contended.until(key)).flatten());
+        let marked = self.inputs.needs.keys().filter_map(|key| Some((until(key)?, key)));
         marked.max().filter(|(until, _)| cx.now < *until).map(|(_, key)| key)
     }
 

@@ -44,7 +44,7 @@ use haystack_wire::unacked::unacked_tag;
 
 use super::evaluation::Evaluation;
 use super::lister::scopes_of;
-use super::{Context, Phase, Progress, Txn, TxnResult, is_contended};
+use super::{Context, Phase, Progress, Txn, TxnResult};
 use crate::execution::backend::{Failure, Outcome, Owner, Reader};
 use crate::execution::bulk_wait::BulkWait;
 use crate::execution::scan::lists_keys;
@@ -272,7 +272,7 @@ impl Txn {
         self.latch.count += 1;
         let mut keys: Vec<_> =
             self.inputs.needs.keys().filter(|key| !self.scopes.covers(key)).cloned().collect();
-        keys.sort_by_key(|key| self.inputs.discovered.contains(key) && !is_contended(cx.contended, cx.now, key));
+        keys.sort_by_key(|key| self.inputs.discovered.contains(key) && !cx.contended.has(cx.now, key));
         let wanted = (self.scopes.list.clone(), keys);
         let mut task = Task::new(|io| take(io, latch, wanted, self.scopes.visits.clone()));
         let result = self.resume(cx, &mut task, None);

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use super::*;
+use crate::scenario::{MILLIS, SECONDS};
 
 const CLIENTS: usize = 12;
 const ROUNDS: usize = 25;
@@ -125,4 +126,42 @@ fn mget_of_many_absent_keys_finishes_while_other_keys_are_set_and_deleted() {
             succeed(&mut redis, &churn).await;
         }
     });
+}
+
+/// Counts in one hash for two seconds, while one more client renews it with this pause. Returns the latches per renewal.
+fn latches_per_renewal(pause: u64) -> f64 {
+    let store = Settings { partitions: 1, is_durable: true, ..Settings::default() }.start();
+    (0..3).for_each(|daemon| store.set_disk_slowness(daemon, 10));
+    let start = store.now();
+    let renewals = Cell::new(0);
+    let work = store.work(|| {
+        store.concurrently(CLIENTS + 1, async |client| {
+            let redis = &mut store.raw(client % 3);
+            while store.now() < start + 2 * SECONDS {
+                if client < CLIENTS {
+                    succeed(redis, "HINCRBY counts views 1").await;
+                } else if store.now() >= start + (renewals.get() + 1) * pause {
+                    succeed(redis, "EXPIRE counts 600").await;
+                    renewals.update(|count| count + 1);
+                } else {
+                    succeed(redis, "SET other 1").await;
+                }
+            }
+        });
+    });
+    assert!(renewals.get() >= 3, "the renewals have starved");
+    work.latches as f64 / renewals.get() as f64
+}
+
+#[test]
+#[ignore = "tests/run long"]
+fn an_occasional_conflict_costs_a_hot_key_one_latch() {
+    let latches = latches_per_renewal(400 * MILLIS);
+    assert!(latches <= 1.0, "{latches}");
+}
+
+#[test]
+#[ignore = "tests/run long"]
+fn a_hot_key_with_constant_conflicts_starves_no_writer() {
+    assert!(latches_per_renewal(0) > 0.0);
 }
