@@ -210,7 +210,8 @@ fn a_client_that_falls_behind_the_shared_watch_misses_nothing() {
     // These exceed what the gateway keeps, and one reply.
     let value = "v".repeat(300_000);
     (0..6).for_each(|key| check(writer, &format!("SET k{key} {value}"), "+OK"));
-    check(writer, "MSET k6 1 k7 1;SET k8 1", "+OK");
+    check(writer, "MSET k6 1 k7 1", "+OK");
+    check(writer, "SET k8 1", "+OK");
     let mut replies = Vec::new();
     while replies.concat::<String>().len() < 9 {
         let events = watcher.call(redis, "BLOCK 0 COUNT 1");
