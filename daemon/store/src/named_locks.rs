@@ -1,5 +1,8 @@
 //! The keys whose values mark them as [named locks](haystack_wire::named_lock), so that a flush need not search for them.
 //!
+//! A lock with a [lease](crate::leases) would be safe without this. But a lock from feature level 9 has none before its first
+//! renewal at level 10, and one of a 0.7.0 client never gets one, so deleting either would give it a second holder.
+//!
 //! The set follows from the records. It is thus the same on all replicas, and a snapshot omits it.
 
 use core::ops::Bound;
