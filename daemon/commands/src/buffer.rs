@@ -416,6 +416,7 @@ impl WriteBuffer {
     /// The value of a key that must hold a string or nothing.
     pub(crate) fn string(&mut self, key: &Bytes) -> Result<Option<Bytes>, Reply> {
         self.require(key, true)?;
+        self.require_existence(key)?;
         self.get(key)
             .map(|entry| if entry.kind.is_none() { Ok(entry.value.clone()) } else { Err(WRONG_TYPE) })
             .transpose()
@@ -428,6 +429,7 @@ impl WriteBuffer {
             self.misses.guess(&key).select(Select::Preview, 1);
         }
         if cell.entry.as_ref().is_some_and(|entry| entry.kind != Some(kind)) {
+            self.require_existence(&key)?;
             return Err(WRONG_TYPE);
         }
         Ok(Collection { buffer: self, key, kind })

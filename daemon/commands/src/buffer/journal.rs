@@ -69,6 +69,7 @@ impl WriteBuffer {
     pub(crate) fn borrow_key(&mut self, lender: &Self, key: &Bytes) -> usize {
         let Some(cell) = lender.cells.get(key).filter(|_| !self.has(key)) else { return 0 };
         self.cells.insert(key, cell.clone());
+        self.has_removed |= lender.has_removed;
         self.read_bytes += size_of::<Cell>() + key.len() + cell.bytes();
         cell.bytes()
     }

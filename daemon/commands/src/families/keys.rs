@@ -51,6 +51,8 @@ fn can_transfer(buffer: &mut WriteBuffer, from: &Bytes, to: &Bytes, replaces: bo
         return Err(Reply::error("ERR source and destination objects are the same"));
     }
     buffer.require(to, false)?;
+    buffer.require_existence(from)?;
+    buffer.require_existence(to)?;
     Ok(buffer.get(from).is_some() && (replaces || buffer.get(to).is_none()))
 }
 
@@ -91,6 +93,7 @@ fn copy(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
 fn rename(request: &Request, buffer: &mut WriteBuffer, replaces: bool) -> Result<Reply, Reply> {
     let from = &request.keys[0];
     let to = &request.keys[1];
+    buffer.require_existence(from)?;
     buffer.get(from).ok_or(Reply::error("ERR no such key"))?;
     let is_renamed = from != to && can_transfer(buffer, from, to, replaces)?;
     if is_renamed {
@@ -122,6 +125,7 @@ fn memory(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
         }
     }
     let key = request.key(2);
+    buffer.require_existence(&key)?;
     let Some(entry @ Entry { kind, ttl_ms, .. }) = buffer.get(&key).cloned() else { return Ok(Reply::Nil) };
     let head = kind.map(|kind| buffer.collection(key.clone(), kind).map(|it| it.summary())).transpose()?;
     let expiry = ttl_ms.map_or(0, |_| estimate::expiry(key.len()));
@@ -143,6 +147,7 @@ fn encoding(entry: &Entry) -> &'static str {
 }
 
 fn object(request: &Request, buffer: &mut WriteBuffer) -> Result<Reply, Reply> {
+    request.keys.iter().try_for_each(|key| buffer.require_existence(key))?;
     let entry = || buffer.get(&request.key(2));
     match (&*lowercase(&request.words[1]), &request.words[2..]) {
         (b"encoding", [_]) => Ok(entry().map_or(Reply::Nil, |entry| Reply::bulk(encoding(entry)))),

@@ -254,7 +254,16 @@ fn with_mass_expiry() -> Store {
 #[test]
 #[ignore = "tests/run simulations"]
 fn deleting_the_last_live_field_deletes_the_hash_however_many_are_due() {
-    check(&mut with_mass_expiry().raw(0), "MULTI; HDEL h kept; EXISTS h; TYPE h; EXEC", "*3 :1 :0 +none");
+    for (command, expected) in [
+        ("EXISTS h", ":0"),
+        ("RENAME h other", "-ERR no such key"),
+        ("OBJECT REFCOUNT h", "$-1"),
+        ("LPUSH h v", ":1"),
+        (r#"EVAL "return redis.call('EXISTS', KEYS[1])" 1 h"#, ":0"),
+    ] {
+        let replies = with_mass_expiry().raw(0).pipeline(&format!("MULTI; HDEL h kept; {command}; EXEC"));
+        assert!(replies.ends_with(&format!("*2 :1 {expected}")), "{command}: {replies}");
+    }
     let script = "redis.call('HDEL', KEYS[1], 'kept') return redis.call('EXISTS', KEYS[1])";
     assert_eq!(with_mass_expiry().raw(0).ask(&["EVAL", script, "1", "h"]), ":0");
 }
