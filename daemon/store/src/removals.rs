@@ -91,12 +91,16 @@ impl Removals {
     /// Keeps the removals of other keys from raising this one's bound. The bound starts where it is, and every later removal
     /// of the key is [noted](Self::note), so it stays valid.
     pub(super) fn watch(&mut self, key: &[u8]) {
+        self.limit_watched();
+        self.last_serial += 1;
+        self.watched.insert(xxh3_64(key), Watched { bound: self.bound(key), serial: self.last_serial });
+    }
+
+    fn limit_watched(&mut self) {
         let limit = self.count * WATCHED_PER_BUCKET;
         if self.watched.len() >= limit {
             self.watched.retain(|_, watched| watched.serial + limit / 2 > self.last_serial);
         }
-        self.last_serial += 1;
-        self.watched.insert(xxh3_64(key), Watched { bound: self.bound(key), serial: self.last_serial });
     }
 
     /// An exclusive upper bound on the log indexes at which removed records of this key were written.
@@ -112,6 +116,7 @@ impl Removals {
     /// Merges buckets after a split has left the partition with only these slots.
     pub(super) fn shrink_to(&mut self, slots: SlotRange) {
         self.count = bucket_count(slots);
+        self.limit_watched();
         let merged = |at| self.buckets.iter().skip(at).step_by(self.count).copied().reduce(Bucket::merge);
         self.buckets = (0..self.count).map_while(merged).collect();
     }
@@ -158,12 +163,14 @@ mod tests {
 
     #[test]
     fn only_its_own_removal_raises_the_bound_of_a_recently_watched_key() {
-        let mut removals = Removals::new(slots(1), LogIndex(5));
+        let mut removals = Removals::new(slots(2048), LogIndex(5));
         for key in 0..100_000_u64 {
             removals.watch(&key.to_be_bytes());
             removals.watch(b"watched");
             removals.note(&key.to_be_bytes(), LogIndex(10 + key));
         }
+        assert!(removals.watched.len() <= 2048 * WATCHED_PER_BUCKET);
+        removals.shrink_to(slots(1));
         assert!(removals.watched.len() <= BUCKETS_MIN * WATCHED_PER_BUCKET);
         assert_eq!(removals.bound(b"watched"), LogIndex(5));
         assert!(removals.bound(&0_u64.to_be_bytes()) > LogIndex(10));

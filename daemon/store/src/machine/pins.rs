@@ -19,10 +19,10 @@ impl Store {
 
     /// Pins and renews what a read has asked for. Call this right after answering it, at the same `time`.
     pub fn pin(&mut self, keys: &[Wanted], selections: &[Selector], time: u64) {
+        if selections.contains(&Selector::Watch) {
+            self.watch_absent(keys);
+        }
         for selector in selections {
-            if *selector == Selector::Watch {
-                self.watch_absent(keys);
-            }
             let Selector::Pin(at, pinning) = *selector else { continue };
             let Some(Wanted { key, .. }) = keys.get(at as usize) else { continue };
             if let Pinning::AsOf(index) = pinning {

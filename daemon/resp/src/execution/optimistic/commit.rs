@@ -15,8 +15,8 @@
 //!
 //! The guard is not logged, yet it holds through a change of leader, because an entry is decided only together with those
 //! before it. After a refusal, the optimistic transaction takes a latch and reads again, and that read decides whether
-//! `EXEC` aborts. The leader that has served the `WATCH` knows the key's removals exactly (`daemon/store/src/removals.rs`).
-//! To its successor, an untouched key can appear changed.
+//! `EXEC` aborts. A leader knows the removals of recently watched keys exactly (`daemon/store/src/removals.rs`). To its
+//! successor, an untouched key can appear changed.
 
 use bytes::Bytes;
 use haystack_client_core::data::{Absences, Answer, Commit};
