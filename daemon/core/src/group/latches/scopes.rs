@@ -1,7 +1,7 @@
 //! Reservations of scopes: of all keys with a prefix, whether or not they exist.
 //!
 //! A latch reserves scopes to isolate listings (daemon/resp/src/execution/optimistic/scopes.rs). **Safety depends on a
-//! held scope**: it stops every other write of its keys, so they stay unchanged for as long as the latch has its place.
+//! held scope**: it stops every other write of its keys, so their versions stay for as long as the latch has its place.
 //!
 //! Waiting is only a matter of fairness. A request waits for a scope until it has no locks, and meanwhile stops the later
 //! requests that could starve it:
@@ -49,6 +49,10 @@ struct Reservation {
 
 impl Reservation {
     fn overlaps(&self, store: &Store, writer: &Writer) -> bool {
+        // Keys expire under a latch, so a long listing would otherwise cost living holders their locks and registrations.
+        if writer.only_renews {
+            return false;
+        }
         // The holder of a lock must be able to repeat its request. No key of a held scope has another's lock.
         writer.keys.iter().any(|key| covers(&self.scopes, key) && !writer.has_locked(store, key))
             || writer.scopes.iter().any(|a| self.scopes.iter().any(|b| contains(a, b) || contains(b, a)))

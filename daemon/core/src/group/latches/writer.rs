@@ -8,7 +8,7 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::SessionId;
 use haystack_wire::message::caches::Scope;
 use haystack_wire::message::client::BorrowedWrite;
-use haystack_wire::message::data::{Call, TransactionId};
+use haystack_wire::message::data::{Action, Call, TransactionId};
 use haystack_wire::message::large::LargeCall;
 use smallvec::SmallVec;
 
@@ -36,15 +36,17 @@ pub(in crate::group) struct Writer {
     pub(super) id: WriterId,
     pub(in crate::group) keys: SmallVec<Bytes, 1>,
     pub(super) scopes: Vec<Scope>,
+    /// Whether the request only changes deadlines, as the holder of a lock does. No listing shows that.
+    pub(super) only_renews: bool,
 }
 
 impl Writer {
     pub(super) fn of_keys(id: WriterId, keys: impl IntoIterator<Item = Bytes>) -> Self {
-        Self { id, keys: keys.into_iter().collect(), scopes: Vec::new() }
+        Self { id, keys: keys.into_iter().collect(), scopes: Vec::new(), only_renews: false }
     }
 
     pub(in crate::group) fn of_latch(latch: u64, keys: Vec<Bytes>, scopes: Vec<Scope>) -> Self {
-        Self { id: WriterId::Latch(latch), keys: keys.into(), scopes }
+        Self { id: WriterId::Latch(latch), keys: keys.into(), scopes, only_renews: false }
     }
 
     /// Decodes a plain write, an `Execute`, a `Prepare`, a `Stage` or a flush. Other commands never wait.
@@ -53,8 +55,8 @@ impl Writer {
     /// are evicted, and a new kind of write must be added here.
     pub(in crate::group) fn of(command: &Bytes) -> Option<Self> {
         if let Some(write) = BorrowedWrite::of(command) {
-            let keys = SmallVec::inline([command.slice_ref(write.change.key())]);
-            return Some(Self { id: WriterId::Write(write.session, write.seq), keys, scopes: Vec::new() });
+            let key = command.slice_ref(write.change.key());
+            return Some(Self::of_keys(WriterId::Write(write.session, write.seq), [key]));
         }
         if LargeCall::is_stage(command) {
             return Self::of_stage(command);
@@ -73,10 +75,16 @@ impl Writer {
                 if let Some((key, ..)) = transaction.post() {
                     keys.remove(key);
                 }
-                Some(Self::of_keys(WriterId::Write(session, seq), keys.into_iter().cloned()))
+                let only_renews = transaction.ops().all(|op| matches!(op.action, Action::Expire(_)))
+                    && !transaction.then.is_empty()
+                    && remote.is_empty();
+                Some(Self {
+                    only_renews,
+                    ..Self::of_keys(WriterId::Write(session, seq), keys.into_iter().cloned())
+                })
             }
             Call::Flush { session, seq, flush, .. } => {
-                Some(Self { id: WriterId::Flush(session, seq), keys: SmallVec::new(), scopes: flush.scopes })
+                Some(Self { scopes: flush.scopes, ..Self::of_keys(WriterId::Flush(session, seq), []) })
             }
             _ => None,
         }
@@ -100,7 +108,7 @@ impl Writer {
     pub(super) fn detached(&self) -> Self {
         let mut scopes = self.scopes.clone();
         scopes.iter_mut().for_each(|scope| scope.prefix = Bytes::copy_from_slice(&scope.prefix));
-        Self { id: self.id, keys: self.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect(), scopes }
+        Self { keys: self.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect(), scopes, ..*self }
     }
 
     /// The memory of the keys and scopes.

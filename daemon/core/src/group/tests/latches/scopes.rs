@@ -68,6 +68,16 @@ fn a_held_scope_stops_every_kind_of_write_in_it_and_no_other() {
 }
 
 #[test]
+fn a_held_scope_lets_a_holder_renew_its_key() {
+    let mut leader = Leader::new();
+    assert!(leader.serves(&leader.put(1, "a")));
+    let take = leader.take_scope(1, "");
+    let since = leader.position(take).unwrap();
+    let renewal = Transaction::single("a".into(), Action::Expire(Expiry::After(1000)));
+    assert!(leader.serves(&leader.transact(2, renewal)) && leader.has_lasted(1, since));
+}
+
+#[test]
 fn a_scope_is_granted_after_earlier_locks_and_before_later_writes() {
     let mut leader = Leader::new();
     assert!(leader.serves(&prepare(1, "a")));
