@@ -199,7 +199,9 @@ fn files_on_xfs_take_no_more_than_their_sizes() {
     let loaded = feed(&mut cluster.ctl_command(&["--timeout", "60", "load", "-"]), input.as_bytes());
     assert!(loaded.status.success(), "{}", text(&loaded.stderr));
 
-    // A mass deletion causes a checkpoint.
+    // A mass deletion causes a checkpoint. A running daemon samples its size, and could miss the peak. A start measures it.
+    cluster.stop("n1");
+    cluster.start_all();
     cluster.order(&["--timeout", "60", "delete", "--prefix", "gone", "--yes"]);
     poll("a checkpoint", || {
         let mut largest = 0;
