@@ -1,4 +1,4 @@
-//! A whole node: six components and the [wiring] between them.
+//! A whole node: six components and the wiring between them.
 //!
 //! | component | owns | calls |
 //! |---|---|---|
