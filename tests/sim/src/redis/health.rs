@@ -26,7 +26,7 @@ pub(super) fn may_block(command: &[String]) -> bool {
 pub(super) fn reply_within(command: &[String], timeout: Duration) -> Duration {
     match &*command[0] {
         // Each of its requests to the cluster has its own timeout, and the last request is repeated after a split.
-        "SCAN" => 3 * timeout,
+        "SCAN" | "KEYS" => 3 * timeout,
         // A paged flush makes several such requests to each partition.
         "FLUSHDB" | "FLUSHALL" => 100 * timeout,
         // A change that commits at the last moment still waits for the gateways' copies to lapse.
