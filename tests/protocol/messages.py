@@ -292,6 +292,8 @@ def read_answers(payload: bytes) -> list[Reply | MapReply]:
                 answers.append(MapReply(reader.varint(), reader.optional(Map.read)))
             case 5:
                 _takes_votes = reader.flag()
+            case 9:
+                _level = reader.integer(1)
             case _:
                 raise Malformed(f"unknown message {tag:02x}")
     return answers

@@ -50,6 +50,11 @@ levels! {
         ExactDeadlines,
         /// The store knows [locks](crate::message::data::Test::Lock) and [registrations](crate::message::data::Test::Lease).
         Leases,
+        /// Requests are [records](crate::message::query) with options, and leaders keep [reservations](crate::message::reservation)
+        /// without latches.
+        Reservations,
+        /// The store [deletes or expires](crate::message::data::stamp_with) a queue's unacknowledged deliveries with the queue.
+        LinkedDeliveries,
     }
 }
 

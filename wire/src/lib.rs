@@ -48,7 +48,6 @@ pub mod grant;
 pub mod history;
 pub mod ids;
 pub mod internal;
-pub mod key_filter;
 pub mod layout;
 pub mod level;
 pub mod message;

@@ -71,6 +71,7 @@ pub mod details;
 pub mod directory;
 pub mod download;
 pub mod election;
+pub mod envelope;
 pub mod fetch;
 pub mod flush;
 #[doc(hidden)]
@@ -80,7 +81,6 @@ pub mod gateways;
 pub mod health;
 pub mod inspection;
 pub mod large;
-pub mod latch;
 pub mod ledger;
 pub mod maintenance;
 pub mod membership;
@@ -88,11 +88,13 @@ pub mod memory;
 pub mod patch;
 pub mod pipelining;
 pub mod plan;
+pub mod previous;
+pub mod query;
 pub mod recency;
 pub mod report;
+pub mod reservation;
 pub mod roles;
 pub mod rows;
-pub mod scope;
 pub mod shared;
 pub mod sites;
 pub mod snapshot;
@@ -114,6 +116,7 @@ pub use crate::codec::COUNTER_LIMIT;
 use crate::codec::Encode;
 use crate::frame::MESSAGE_MAX_BYTES;
 use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ViewId};
+use crate::level::Level;
 use crate::rope::Rope;
 use access::Caller;
 use actions::{ACTIONS_LIMIT, Action, ActionRecord};
@@ -527,6 +530,8 @@ pub enum ServerMessage {
     },
     /// Whether a read gains from passing through a voter on its way to the leader. It precedes each [`Self::Map`].
     TakesVotes(bool),
+    /// The cluster's feature level. It precedes each [`Self::Map`] for a client that supports level 10.
+    Level(Level),
     /// The answer to [`ClientMessage::ReadConfig`].
     Config {
         /// The ID of the request being answered.
@@ -621,6 +626,7 @@ tagged!(ServerMessage {
     6 => Config { id: Mark, reading: Boxed },
     7 => Details(details: Boxed),
     8 => Actions { id: Mark, records: Many::cut(ACTIONS_LIMIT, 13, Plain) },
+    9 => Level(level: Amount),
 });
 
 /// Encodes a borrowed reply as [`ServerMessage::Reply`].

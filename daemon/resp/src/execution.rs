@@ -20,6 +20,7 @@ mod pipelining;
 pub(crate) mod report;
 pub(crate) mod reservations;
 pub(crate) mod scan;
+mod scopes;
 mod sequences;
 mod sizing;
 mod snapshot;

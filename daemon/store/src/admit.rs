@@ -5,8 +5,8 @@ mod calls;
 mod draining;
 mod edits;
 mod large;
+mod previous;
 mod times;
-mod unacked;
 
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;

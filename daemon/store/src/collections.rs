@@ -17,7 +17,7 @@
 //!
 //! | Native operation on a collection | Result |
 //! |---|---|
-//! | Read, watch | An empty value. The watch history records the type, which a watcher gets by repeating the page with `ChangesTyped` |
+//! | Read, watch | An empty value. The watch history records the type, which a watcher gets by repeating the page with `is_typed` |
 //! | Put, delete, CAS by version | Replaces the collection |
 //! | Increment; test of the value in a CAS or a transaction | Fails |
 //! | `Expire`, `Touch` | Keeps the rows. A participant marks its lock, so that the primary partition knows that the key is a collection |
@@ -116,7 +116,7 @@ impl<'a> Collections<'a> {
     pub(super) fn awaits_cut(self, Op { key, action }: &Op) -> bool {
         match action {
             Action::Edit(edit) => match &edit.base {
-                Base::Empty => false,
+                Base::Empty | Base::Deleted => false,
                 Base::Own => self.hiding(key).is_some_and(|it| {
                     self.visible(&it).hides_any(edit.rows.iter().map(|row| (row.index, &row.subkey)))
                 }),

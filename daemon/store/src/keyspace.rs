@@ -3,6 +3,7 @@
 mod blind_write;
 mod census;
 mod commit;
+mod deliveries;
 mod discarded;
 mod eviction;
 mod expiry;
@@ -33,6 +34,7 @@ use crate::tree::Lookup;
 use crate::watches::{Happened, Recorder, Watches};
 
 pub(super) use commit::{Remotes, local_keys, remotes};
+pub(super) use deliveries::Fate;
 pub use read::{Listing, Obstacle, Page};
 
 /// The state of a partition apart from its sessions.
@@ -44,12 +46,21 @@ pub struct Keyspace {
     pub(super) recorder: Recorder,
     /// Whether the deleted collections may include flushed ones. It is not replicated, and only affects local snapshots.
     has_flushed_garbage: bool,
+    /// Whether the entry being applied passes its changes on to [deliveries].
+    pub(super) passes_on: bool,
 }
 
 impl Keyspace {
     pub(super) fn new(rows: Rows) -> Self {
         let (editor, recorder) = Default::default();
-        Self { locker: Locker::of(&rows), editor, recorder, rows, has_flushed_garbage: false }
+        Self {
+            locker: Locker::of(&rows),
+            editor,
+            recorder,
+            rows,
+            has_flushed_garbage: false,
+            passes_on: false,
+        }
     }
 
     /// See [`Rows::divide`].
@@ -193,13 +204,13 @@ impl Keyspace {
             }
             Change::Touch(_) => {}
             Change::Expire(expiry) => set_expiry(&mut self.rows, key, deadline, *expiry),
-            Change::Delete => {
+            Change::Delete | Change::Emptied(_) => {
                 set_expiry(&mut self.rows, key, deadline, Expiry::Never);
                 if self.set_record(key, None).is_some() {
                     self.recorder.record(&mut self.rows, key, Happened::Deleted);
                 } else {
                     // The net change to an absent key is a deletion only if the transaction has set the key first.
-                    self.rows.removals.note(key, self.rows.current_version().index);
+                    self.rows.reservations.note_write(key, Some(self.rows.current_version().index));
                 }
             }
         }

@@ -4,8 +4,8 @@ use core::hash::BuildHasherDefault;
 use std::collections::{HashMap, VecDeque};
 
 use haystack_wire::ids::{SessionId, Slot};
-use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::level::Level;
+use haystack_wire::message::previous::KeyFilter;
 use haystack_wire::queue::Queue as _;
 
 use crate::sessions::{BySession, PositionHasher};

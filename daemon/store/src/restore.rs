@@ -27,8 +27,8 @@ use crate::locks::Locker;
 use crate::machine::Store;
 use crate::origin::Origin;
 use crate::remains::Remains;
-use crate::removals::Removals;
 use crate::replies::{Answer, CachedReply};
+use crate::reservations::Reservations;
 use crate::rows::Rows;
 use crate::sessions::Session;
 use crate::split_tree::{SlotRule, SplitTree};
@@ -85,7 +85,7 @@ impl Restore {
     pub fn new(group: GroupId, first: Slot, last: Slot, limits: Limits, id: FrozenId) -> Self {
         let mut store = Store::new(group, first, last, limits);
         store.keys.rows.applied = id.index;
-        store.keys.rows.removals = Removals::new(store.slots(), id.index);
+        store.keys.rows.reservations = Reservations::new(store.slots(), id.index);
         store.keys.rows.tears.floor = id.index;
         Self {
             id,
@@ -224,7 +224,7 @@ impl Restore {
         }
         self.store.keys.rows.first = first;
         self.store.keys.rows.last = last;
-        self.store.keys.rows.removals.shrink_to(self.store.slots());
+        self.store.keys.rows.reservations.shrink_to(self.store.slots());
         self.store.keys.rows.digest = Digest::new(group, first, last);
         self.sessions = sessions;
         self.loaders.push(Loader::new(group, records));

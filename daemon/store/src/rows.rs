@@ -7,6 +7,7 @@ mod patch;
 mod split;
 
 use bytes::Bytes;
+use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::ids::{Epoch, GroupId, LogIndex, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{BorrowedChange, BorrowedExpect, Effect, Outcome, Refusal, Versioned};
@@ -20,12 +21,22 @@ use crate::named_locks::NamedLocks;
 use crate::origin::Origin;
 use crate::overlays::Overlays;
 use crate::records::Records;
-use crate::removals::Removals;
+use crate::reservations::Reservations;
 use crate::stats::StoreStats;
 use crate::tables::{Table, Trees, leading_number};
 use crate::tears::Tears;
 use crate::tombstones::Tombstones;
 use crate::tree::{COPIED_MAX, Change, Column, Contents, Large, Shape, Stored};
+
+/// How a user's key has changed.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Write {
+    Record,
+    /// Its record, which was written at this index, is gone.
+    Removal(LogIndex),
+    /// Only its deadline has changed, which no listing shows.
+    Deadline,
+}
 
 /// The records and tables of a range of slots, at a log position. It does not know what the rows mean.
 #[derive(Debug)]
@@ -41,7 +52,7 @@ pub struct Rows {
     pub(super) trees: Trees,
     pub(super) tombstones: Tombstones,
     pub(super) named_locks: NamedLocks,
-    pub(super) removals: Removals,
+    pub(super) reservations: Reservations,
     pub(super) tears: Tears,
     /// The running digest of the slot range, records and tables. Sessions have a separate digest.
     pub(super) digest: Digest,
@@ -70,7 +81,7 @@ impl Rows {
             trees: Trees::new(group, shape, &limits),
             tombstones: Tombstones::default(),
             named_locks: NamedLocks::default(),
-            removals: Removals::new(SlotRange { first, last }, LogIndex::ZERO),
+            reservations: Reservations::new(SlotRange { first, last }, LogIndex::ZERO),
             tears: Tears::default(),
             digest: Digest::new(group, first, last),
             overlays: Overlays::default(),
@@ -262,21 +273,21 @@ impl Rows {
             if let Some(value) = value {
                 return (change.put(old, value, digest), previous);
             }
-            if let (None, Some(old)) = (table, &old) {
-                self.removals.note(key, old.version.index);
-            }
             change.leave(old, digest);
             (Change::Remove, previous)
         });
         self.count_work(table);
-        if let Some(journal) = &mut self.journal
-            && matches!(table, None | Some(Table::Deadlines))
-            && (is_put || old.is_some())
-            && (journal.lists_all
-                || old.is_some_and(|(_, len)| len == 0)
-                || value.is_some_and(|it| it.value().is_empty()))
-        {
-            journal.note(key, version.index);
+        if matches!(table, None | Some(Table::Deadlines)) && (is_put || old.is_some()) {
+            let is_collection =
+                old.is_some_and(|(_, len)| len == 0) || value.is_some_and(|it| it.value().is_empty());
+            let write = match old {
+                _ if table.is_some() => Write::Deadline,
+                Some((removed, _)) if !is_put => Write::Removal(removed.index),
+                _ => Write::Record,
+            };
+            mutate!(self.limits, CommitKeepsReservation if is_put => let write = Write::Deadline);
+            mutate!(self.limits, RemovalKeepsReservation if !is_put => let write = Write::Deadline);
+            self.note_write(key, write, is_collection);
         }
         if let Some(Caches { tally, .. }) = self.caches.as_deref_mut() {
             match (table, old_collection) {
@@ -291,6 +302,27 @@ impl Rows {
             }
         }
         old
+    }
+
+    /// Every change to a user's key ends here, except for a flush's tombstone. It breaks the key's reservations, and lists the
+    /// key for the clients that wait for it. `is_collection` says whether the old or the new record may stand for one.
+    #[inline]
+    pub(super) fn note_write(&mut self, key: &[u8], write: Write, is_collection: bool) {
+        match write {
+            Write::Record => self.reservations.note_write(key, None),
+            Write::Removal(written) => self.reservations.note_write(key, Some(written)),
+            Write::Deadline => {}
+        }
+        if let Some(journal) = self.journal.as_mut().filter(|journal| journal.lists_all || is_collection) {
+            journal.note(key, LogIndex(self.applied.0 - 1));
+        }
+    }
+
+    /// Like [`Self::note_write`], for a flush. Neither trackers nor blocked clients can be told which keys are gone.
+    pub(super) fn note_flush(&mut self) {
+        self.journal.iter_mut().for_each(|journal| journal.note_gap());
+        mutate!(self.limits, FlushKeepsReservation => return);
+        self.reservations.break_scopes(|_| true);
     }
 
     /// Counts the change of a row that has just been made.
@@ -361,14 +393,14 @@ impl Rows {
         }
         self.stats.writes += 1;
         self.count_work(None);
-        if let Effect::Deleted { previous: Some(previous) } = effect {
-            self.removals.note(key, previous.index);
-        }
-        if let Some(journal) = &mut self.journal
-            && matches!(effect, Effect::Written | Effect::Deleted { previous: Some(_) })
-            && (journal.lists_all || old_len == Some(0))
-        {
-            journal.note(key, version.index);
+        match effect {
+            Effect::Written if !mutated!(self.limits, PutKeepsReservation) => {
+                self.note_write(key, Write::Record, old_len == Some(0));
+            }
+            Effect::Deleted { previous: Some(removed) } => {
+                self.note_write(key, Write::Removal(removed.index), old_len == Some(0));
+            }
+            _ => {}
         }
         if let Some(caches) = &mut self.caches {
             let new_summary = match (&effect, *write) {

@@ -17,16 +17,11 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn only_codecs_name_a_sentinel() {
-    let codecs = ["wire/src/message/fetch/codec", "wire/src/message/inspection", "wire/src/message/memory"];
+    let codecs = ["wire/src/message/previous", "wire/src/message/inspection", "wire/src/message/memory"];
     let remedy = "use the variant that the codec decodes this into";
-    for sentinel in [
-        "HOLD_RENEWABLE",
-        "PROGRESS_INQUIRY",
-        "PIN_SKIP",
-        "Selection::DATES",
-        "::PASSWORDS ",
-        "GroupId(u32::MAX",
-    ] {
+    for sentinel in
+        ["HOLD_RENEWABLE", "PROGRESS_INQUIRY", "PIN_SKIP", "DATES_TAG", "::PASSWORDS ", "GroupId(u32::MAX"]
+    {
         confine("", &codecs, remedy, |text| {
             format!("{} ", text.replace(['.', ',', ')', ';'], " ")).contains(sentinel)
         });

@@ -14,12 +14,12 @@ use haystack_wire::ids::{
 use haystack_wire::message::client::{
     Command, Effect, Expect, Outcome, Pair, Refusal, Request, RequestBody, SESSION_WINDOW, Versioned, Write,
 };
-use haystack_wire::message::data::{Call, Kind, Query, TransactionId};
+use haystack_wire::message::data::{Call, Kind, TransactionId};
 use haystack_wire::message::directory::{
     GroupView, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
 };
-use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::latch::Envelope;
+use haystack_wire::message::envelope::Envelope;
+use haystack_wire::message::query::Query;
 use haystack_wire::slot::{even_partitions, slot_of};
 use haystack_wire::unlisted_variant;
 
@@ -187,15 +187,8 @@ impl Cluster {
             RequestBody::Command(bytes) if Kind::of(bytes) == Kind::Call => {
                 group.call(request.group, epoch, decode_call(bytes)).unwrap_or_else(Outcome::Refused)
             }
-            RequestBody::Command(bytes) if KeyRequest::matches(bytes) => {
-                let keys = match decode_whole(bytes, "KeyRequest").unwrap() {
-                    KeyRequest::Fetch { keys, .. } | KeyRequest::Take { keys, .. } => keys,
-                    KeyRequest::Release { .. } | KeyRequest::Progress(_) => Vec::new(),
-                };
-                group.query(epoch, Query::Read { keys }).unwrap_or_else(Outcome::Refused)
-            }
             RequestBody::Command(bytes) if Kind::of(bytes) == Kind::Query => {
-                group.query(epoch, decode_whole(bytes, "Query").unwrap()).unwrap_or_else(Outcome::Refused)
+                group.query(epoch, Query::of(bytes).unwrap()).unwrap_or_else(Outcome::Refused)
             }
             RequestBody::Command(bytes) => match decode_whole::<Command>(bytes, "Command").unwrap() {
                 Command::OpenSession | Command::OpenSessionAs(_) => group.open(request.group),

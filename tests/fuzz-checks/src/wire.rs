@@ -11,11 +11,12 @@ use haystack_wire::datagram::{
 use haystack_wire::frame::{Frame, decode_frames};
 use haystack_wire::ids::{Boot, LinkEnd, NetworkId, NodeId};
 use haystack_wire::keys::{KeyId, KeyRing, Rights, Role, new_cluster_key};
+use haystack_wire::level::Level;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::client::Command;
-use haystack_wire::message::data::{Call, Decision, Query};
-use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::latch;
+use haystack_wire::message::data::{Call, Decision};
+use haystack_wire::message::envelope;
+use haystack_wire::message::query::Query;
 use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
 use haystack_wire::seal::{Association, Envelope, LongSealer, Sealer};
 use haystack_wire::storage::{CheckpointFrame, Manifest, Record};
@@ -42,11 +43,17 @@ pub fn command(data: &[u8]) {
     decodes::<Query>(data);
     decodes::<BackupRequest>(data);
     decodes::<Decision>(data);
-    decodes::<KeyRequest>(data);
-    if let Some(envelope) = latch::Envelope::open(&Bytes::copy_from_slice(data)) {
+    let command = Bytes::copy_from_slice(data);
+    if let Ok(query) = Query::of(&command) {
+        assert_eq!(Query::of(&query.to_command(Level::LATEST)), Ok(query));
+    }
+    if let Some(envelope) = envelope::Envelope::open(&command) {
         // Default options are encoded without an envelope.
-        let again = latch::Envelope::wrap(envelope.options, &envelope.call);
-        assert!(again == envelope.call || latch::Envelope::open(&again) == Some(envelope));
+        let again = envelope::Envelope::wrap(Level::LATEST, &envelope.options, &envelope.call);
+        assert!(
+            again == envelope.call
+                || envelope::Envelope::open(&again).is_some_and(|it| it.call == envelope.call)
+        );
     }
 }
 

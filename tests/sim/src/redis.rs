@@ -42,6 +42,7 @@ mod notifications;
 mod policies;
 mod queues;
 pub(crate) mod replies;
+mod reservations;
 pub(crate) mod rings;
 mod roles;
 mod sequences;

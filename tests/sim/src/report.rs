@@ -113,6 +113,8 @@ pub(crate) fn count_all(sim: &mut Cluster, searches: SearchCounts) {
                 ("fields_expired", rare.fields_expired),
                 ("keys_evicted", rare.keys_evicted),
                 ("keys_flushed", rare.keys_flushed),
+                ("deliveries_changed", rare.deliveries_changed),
+                ("listings_guarded", rare.listings_guarded),
                 ("blind_writes", rare.blind_writes),
                 ("adopted_collections", rare.adopted_collections),
                 ("adopted_strings", rare.adopted_strings),

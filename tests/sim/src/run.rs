@@ -139,6 +139,7 @@ fn run_once(seed: u64, options: &Options) -> Report {
             sim.world.record.redis.borrow().check()?;
             let Record { redis, references, excuses, .. } = &sim.world.record;
             redis.borrow().check_mirrors(references, excuses)?;
+            redis.borrow().check_flushes(&sim.world.scenario)?;
             redis.borrow().check_expiry(&sim.world.scenario, &sim.world.record.observed.borrow(), excuses)?;
         }
         course?;

@@ -41,4 +41,4 @@ pub use fate::{Fate, Settled};
 pub use functions::{delete_libraries, has_libraries, libraries_remedy};
 use haystack_console::{clock, context, cue, failure, meter, output, signals};
 use haystack_status::units;
-pub use writer::unacked::{JOBS_RETURN, delete_unacked, holds_unacked};
+pub use writer::unacked::{JOBS_RETURN, holds_unacked};

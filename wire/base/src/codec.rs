@@ -39,6 +39,9 @@ pub enum DecodeError {
     /// Bytes are left after the last field.
     #[error("trailing bytes after {0}")]
     Trailing(&'static str),
+    /// The request has an option with this tag, which a later release has added.
+    #[error("{0} has the unknown option {1}")]
+    UnknownOption(&'static str, u8),
 }
 
 /// A value with a wire encoding.

@@ -35,7 +35,7 @@ impl Answered<'_> {
     pub(super) fn on_answer(mut self, now: Instant, outcome: &mut Outcome, retry: Duration) -> Step {
         let op = &mut *self.entry.op;
         Step::Answer(match (&op.work, outcome) {
-            (Work::Request(write @ (Request::Write(_) | Request::Flush(_) | Request::Add(_))), outcome) => {
+            (Work::Request(write @ (Request::Write(_) | Request::Flush(..) | Request::Add(_))), outcome) => {
                 let form = write.form();
                 return self.on_write(form, outcome);
             }
@@ -62,8 +62,7 @@ impl Answered<'_> {
                 Answer::Response(take_response(response))
             }
             (
-                Work::Request(Request::Query(_) | Request::Keys(_) | Request::Track(_) | Request::Scope(_))
-                | Work::Release(_),
+                Work::Request(Request::Query(_) | Request::Track(_)) | Work::Release(_),
                 Outcome::Response(response),
             ) => Answer::Response(take_response(response)),
             (Work::Request(Request::Backup(_)), Outcome::Backup(reply)) => {

@@ -11,12 +11,11 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::client::{Command, Expect, VALUE_LIMIT, Write};
 use haystack_wire::message::data::{
-    EventKind, Failure, KEYS_MAX, Query, Response, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED, Verdict,
-    Wanted,
+    EventKind, Failure, KEYS_MAX, Response, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED, Verdict, Wanted,
 };
 use haystack_wire::message::forward::{PAYLOAD_BYTES_MAX, RECEIPT_BYTES_MAX, RECEIPTS_MAX};
-use haystack_wire::message::latch::Guard;
 use haystack_wire::message::pipelining::PREDECESSORS_MAX;
+use haystack_wire::message::reservation::Guard;
 use haystack_wire::slot::slot_of;
 
 use crate::config::Limits;
@@ -48,23 +47,21 @@ pub(super) fn fence(session: SessionId, seq: u64, key: &Bytes) -> Bytes {
     encode_whole(&Command::Resolve { session, seq, key: key.clone() })
 }
 
-/// The guard of a call that lists `keys`, and goes to the partition with these slots.
-pub(super) fn guard<'k>(
+/// Adds the absent keys to the guard of a call that lists `keys`, and goes to the partition with these slots.
+pub(super) fn guard_absences<'k>(
+    guard: &mut Guard,
     absences: &Absences,
     slots: SlotRange,
     keys: impl Iterator<Item = &'k Bytes>,
-) -> Option<Guard> {
-    let mut guard = None;
+) {
     for (position, key) in (0..).zip(keys) {
         if let Some(&since) = absences.get(key)
             && (slots.first..=slots.last).contains(&slot_of(key))
         {
-            let guard = guard.get_or_insert_with(|| Guard { since, keys: Vec::new() });
-            guard.since = guard.since.min(since);
+            guard.since = if guard.keys.is_empty() { since } else { guard.since.min(since) };
             guard.keys.push(position);
         }
     }
-    guard
 }
 
 /// Each key of a transaction once, in key order.
@@ -89,9 +86,8 @@ impl Request {
             Self::Add(write) => write.encoded_len(),
             Self::Forward { key, payload } => key.len() + payload.len(),
             Self::Resolve(ticket, _) => ticket.key.len(),
-            Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
-            Self::Keys(request) => request.keys().map(Bytes::len).sum(),
-            Self::Flush(_) | Self::Track(_) | Self::Scope(_) | Self::Backup(_) | Self::Admin(..) => 0,
+            Self::Query(query) => query.keys().map(Bytes::len).sum(),
+            Self::Flush(..) | Self::Track(_) | Self::Backup(_) | Self::Admin(..) => 0,
         }
     }
 }
@@ -104,25 +100,6 @@ const fn values_of(write: &Write) -> [usize; 2] {
         Write::Put { value, .. } | Write::Cas { value, .. } => [value.len(), 0],
         _ => [0; 2],
     }
-}
-
-pub(super) fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
-    let (keys, awaited, others): (&[_], &[_], _) = match query {
-        Query::Read { keys } | Query::Observe { keys } => (keys, &[], [None; 2]),
-        Query::Wait { keys, .. } => (&[], keys, [None; 2]),
-        Query::Count { .. } | Query::Census { .. } | Query::Owner(_) => (&[], &[], [None; 2]),
-        Query::AwaitRelease { key, .. } | Query::AwaitTurn { key, .. } | Query::IdleTime(key) => {
-            (&[], &[], [Some(key), None])
-        }
-        Query::List { prefix, after, .. }
-        | Query::ListTyped { prefix, after, .. }
-        | Query::ListFlushable { prefix, after, .. } => (&[], &[], [Some(prefix), after.as_ref()]),
-        Query::Watch { pattern, .. }
-        | Query::ChangesTyped { pattern, .. }
-        | Query::WatchWhole { pattern, .. } => (&[], &[], [Some(pattern.bytes()), None]),
-    };
-    let awaited = awaited.iter().map(|awaited| &awaited.key);
-    keys.iter().map(|wanted| &wanted.key).chain(awaited).chain(others.into_iter().flatten())
 }
 
 const fn check_size(bytes: usize, limit: usize) -> Result<(), Invalid> {
@@ -184,12 +161,10 @@ pub(super) fn check(request: &Request, limits: &Limits, message_bytes: usize) ->
             data::check_key(key, limits)?;
             check_size(payload.len(), PAYLOAD_BYTES_MAX)
         }
-        Request::Query(query) => check_keys(keys_of(query), limits),
-        Request::Keys(request) => check_keys(request.keys(), limits),
+        Request::Query(query) => check_keys(query.keys(), limits),
         Request::Scan { .. }
-        | Request::Flush(_)
+        | Request::Flush(..)
         | Request::Track(_)
-        | Request::Scope(_)
         | Request::Backup(_)
         | Request::Admin(..) => Ok(()),
     }

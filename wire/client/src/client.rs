@@ -200,7 +200,7 @@ impl Client {
             {
                 return self.submit_oversized(now, core::mem::take(&mut commit.transaction), false, deadline);
             }
-            query @ (Request::Query(_) | Request::Track(_) | Request::Scope(_)) => {
+            query @ (Request::Query(_) | Request::Track(_)) => {
                 self.retries.has_watched |= !query.wait().is_zero();
                 // A query may contain a log position that is meaningless in any other cluster.
                 bound = self.map().map(|map| Bound::any_history(map.cluster));
@@ -405,6 +405,11 @@ impl Client {
     /// The partition map, once a daemon has sent it.
     pub const fn map(&self) -> Option<&PartitionMap> {
         self.servers.map.as_ref()
+    }
+
+    /// Encodes requests for this feature level, instead of the one that their daemon has last reported.
+    pub const fn assume_level(&mut self, level: Level) {
+        self.servers.assumed_level = Some(level);
     }
 
     /// A group's presumed leader, from the latest reply or hint.

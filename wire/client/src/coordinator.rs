@@ -13,7 +13,7 @@
 //! # The protocol
 //!
 //! The primary partition owns the transaction's highest slot. If it owns all keys, the transaction is one
-//! `Execute` entry, or one `Read` query if it writes nothing. Otherwise:
+//! `Execute` entry, or one `Fetch` query if it writes nothing. Otherwise:
 //!
 //! 1. The client reserves a sequence number in its session with the primary. That number identifies the transaction.
 //! 2. It sends `Prepare` to each participant, which locks its keys, reserves memory for their updates, and returns their
@@ -47,20 +47,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{
-    Call, Failure, Observed, Query, Response, TRANSACTION_BYTES_MAX, Test, Transaction, UNCOMMITTED, Verdict,
-    Wanted,
+    Call, Failure, Observed, Response, TRANSACTION_BYTES_MAX, Test, Transaction, UNCOMMITTED, Verdict, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::latch::Envelope;
+use haystack_wire::message::envelope::Envelope;
+use haystack_wire::message::fetch::Fetch;
+use haystack_wire::message::query::Query;
 use haystack_wire::slot::slot_of;
 
-use crate::calls::{TOO_LARGE, distinct_keys, guard, single, span, work_time};
+use crate::calls::{TOO_LARGE, distinct_keys, guard_absences, single, span, work_time};
 use crate::completion::OpId;
 use crate::data::{Answer, Commit};
 use crate::error::Error;
@@ -176,17 +176,23 @@ impl Coordinator {
     }
 
     /// Encodes the command for the transaction's next attempt.
-    pub(super) fn encode(&mut self, session: Option<(SessionId, u64)>, ack_below: u64) -> Bytes {
+    pub(super) fn encode(
+        &mut self,
+        level: Level,
+        session: Option<(SessionId, u64)>,
+        ack_below: u64,
+    ) -> Bytes {
         let commit = &mut self.commit;
         let conditions = &commit.transaction.conditions;
         let Some((session, seq)) = session else {
             let keys = distinct_keys(&commit.transaction);
-            // Only the answer to an `Observe` tells a collection from an empty string.
+            // A plain read does not tell a collection from an empty string.
             let tests_empty = conditions.iter().any(|it| it.test == Test::Value(Bytes::new()));
-            return encode_whole(&if tests_empty { Query::Observe { keys } } else { Query::Read { keys } });
+            return Query::Fetch(Fetch { is_plain: !tests_empty, ..Fetch::of(keys) }).to_command(level);
         };
         let remote = self.participants.as_ref().map_or_else(Vec::new, |all| all.remote());
-        let guard = guard(&commit.absences, self.local, conditions.iter().map(|it| &it.key));
+        let mut options = commit.options.clone();
+        guard_absences(&mut options.guard, &commit.absences, self.local, conditions.iter().map(|it| &it.key));
         // Move the transaction into the command and back, because cloning it would slow down increments.
         let transaction = core::mem::take(&mut commit.transaction);
         let call = if commit.names_others() {
@@ -196,7 +202,7 @@ impl Coordinator {
         } else {
             Call::Execute { session, seq, ack_below, transaction, remote }
         };
-        let bytes = Envelope::encode_guarded(guard.as_ref(), commit.options, &call);
+        let bytes = Envelope::encode_call(level, &options, &call);
         if let Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. } = call {
             commit.transaction = transaction;
         }
@@ -263,11 +269,11 @@ impl Coordinator {
     }
 
     /// Gives up the transaction's latch, if it has one. Returns a `Release` for each of its partitions.
-    pub(super) fn end_latch(&mut self, map: Option<&PartitionMap>) -> Vec<KeyRequest> {
+    pub(super) fn end_latch(&mut self, map: Option<&PartitionMap>) -> Vec<Query> {
         let (Some(latch), Some(map)) = (self.commit.options.latch.take(), map) else { return Vec::new() };
         let keys: BTreeMap<_, _> =
             self.commit.transaction.keys().map(|(key, _)| (map.group_of(slot_of(key)), key)).collect();
-        keys.into_values().map(|key| KeyRequest::Release { latch, key: key.clone() }).collect()
+        keys.into_values().map(|key| Query::Release { latch, key: key.clone() }).collect()
     }
 
     /// Evaluates a transaction that only reads, given the response for `keys`. Returns `None` for an invalid response.

@@ -19,10 +19,11 @@ use haystack_wire::ids::{GroupId, HistoryId};
 use haystack_wire::link::{Endpoint, LinkId};
 use haystack_wire::message::ClientMessage;
 use haystack_wire::message::client::{self, Outcome, Refusal};
-use haystack_wire::message::data::{Pattern, Query, Response};
+use haystack_wire::message::data::{Pattern, Response};
 use haystack_wire::message::download::{
     DOWNLOAD_LIMIT, DownloadReply, DownloadRequest, LONG_VALUE, Layout, Outline, Token,
 };
+use haystack_wire::message::query::{Query, Watch};
 
 use crate::data::Request;
 use crate::error::Error;
@@ -129,11 +130,7 @@ impl Downloads {
     /// The most bytes that an operation may download.
     const fn limit_of(&self, work: &Work) -> usize {
         match work {
-            Work::Request(
-                Request::Get { .. }
-                | Request::Keys(_)
-                | Request::Query(Query::Read { .. } | Query::Observe { .. }),
-            ) => self.limit,
+            Work::Request(Request::Get { .. } | Request::Query(Query::Fetch(_))) => self.limit,
             Work::Commit(coordinator) if coordinator.is_reading() => self.limit,
             Work::Request(Request::Scan { .. } | Request::Query(_) | Request::Backup(_)) => DOWNLOAD_LIMIT,
             _ => 0,
@@ -143,8 +140,10 @@ impl Downloads {
     /// Whether an operation must wait for the running downloads. A feed cannot, because it keeps its values only briefly.
     fn must_wait(&self, work: &Work, bytes: usize) -> bool {
         let running: usize = self.running.iter().map(|download| download.layout.bytes()).sum();
-        let is_feed =
-            matches!(work, Work::Request(Request::Query(Query::Watch { pattern: Pattern::Feed(_), .. })));
+        let is_feed = matches!(
+            work,
+            Work::Request(Request::Query(Query::Watch(Watch { pattern: Pattern::Feed(_), .. })))
+        );
         running > 0 && running + bytes > self.concurrent_limit && !is_feed
     }
 
@@ -343,8 +342,7 @@ impl Downloads {
 /// The answer with which an operation ends if it cannot download.
 fn too_large(op: &Op) -> Outcome {
     match op.work {
-        Work::Request(Request::Query(Query::Read { .. } | Query::Observe { .. }) | Request::Keys(_))
-        | Work::Commit(_) => Response::TooLarge.into(),
+        Work::Request(Request::Query(Query::Fetch(_))) | Work::Commit(_) => Response::TooLarge.into(),
         _ => Outcome::Refused(LONG_VALUE),
     }
 }

@@ -292,6 +292,7 @@ impl fmt::Display for Reason<'_> {
                  daemons that `haystackctl status` reports as down, or lower `min_replicas_for_writes` with \
                  `haystackctl config set`"
             ),
+            Refusal::UnknownOption(tag) => write!(f, "the daemon does not know option {tag} of the request: upgrade it"),
             Refusal::Malformed => f.write_str("the daemon does not understand the request; it may run an older version"),
             _ => unlisted_variant(),
         }

@@ -11,8 +11,8 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{Call, Response, TransactionId, Update};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::latch::CommitOptions;
+use haystack_wire::message::envelope::CommitOptions;
+use haystack_wire::message::query::Query;
 use haystack_wire::slot::slot_of;
 
 use crate::coordinator::{Coordinator, Phase};
@@ -91,7 +91,6 @@ fn finishes(
         unchanged.extend(key);
     }
     let part = |(slots, updates, unchanged)| Part {
-        guard: None,
         parent,
         slots,
         call: Call::Finish { id, updates, unchanged },
@@ -192,7 +191,7 @@ impl Finishes {
     }
 
     /// Adds the operation that ends a latch. A latch whose `Release` is skipped or lost times out.
-    pub(super) fn start_release(&mut self, now: Instant, release: KeyRequest, ops: &mut Ops) -> Key {
+    pub(super) fn start_release(&mut self, now: Instant, release: Query, ops: &mut Ops) -> Key {
         self.in_flight += 1;
         ops.insert(Op::unrouted(Work::Release(release), now + FINISH_GRACE, None))
     }

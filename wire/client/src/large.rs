@@ -28,12 +28,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex, SessionId, Version};
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Condition, Response, Test, TransactionId, UNCOMMITTED, Verdict};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::envelope::{CommitOptions, Envelope};
 use haystack_wire::message::large::{LargeCall, LargeReply, OPEN_TIMEOUT_MS, Share};
-use haystack_wire::message::latch::{CommitOptions, Envelope};
-use haystack_wire::message::scope::ScopeRequest;
+use haystack_wire::message::query::Query;
+use haystack_wire::message::reservation::Check;
 use haystack_wire::slot::slot_of;
 
 use crate::calls::{single, span};
@@ -43,9 +45,9 @@ use crate::key::Key;
 use crate::step::{Backoff, Step};
 pub(super) use parts::PartSize;
 use parts::Planned;
-use unlocked::{Finding, OBSERVATION_TIME, Observation, Unlocked, Unobserved};
+use unlocked::{Unlocked, checks_of};
 
-/// The most `Stage` calls or observations of one commit in flight.
+/// The most `Stage` calls or checks of keys of one commit in flight.
 const WINDOW: usize = 4;
 pub(super) const RENEWAL_PERIOD: Duration = Duration::from_millis(OPEN_TIMEOUT_MS / 5);
 /// The extra time for a `Stage`, which may wait behind the others. Resending it earlier would multiply the work.
@@ -65,9 +67,8 @@ pub(super) struct Run {
     primary_key: Bytes,
     limit: PartSize,
     is_draining: bool,
-    /// The latch on scopes that the commit uses, and the unsent checks of that latch.
+    /// The latch on scopes that the commit uses.
     latch: Option<u64>,
-    checks: Vec<ScopeRequest>,
     /// The keys that must be absent, and that no part locks.
     unlocked: Vec<Unlocked>,
     pub(super) bytes: usize,
@@ -88,8 +89,9 @@ struct Attempt {
     shares: Vec<Staging>,
     /// The position of the share that is being staged.
     current: usize,
-    unobserved: Unobserved,
-    /// The `Open`, the `Stage` calls, the checks or the observations in flight.
+    /// The unsent checks of the latch, or of the unlocked keys.
+    checks: Vec<Check>,
+    /// The `Open`, the `Stage` calls or the checks in flight.
     steps: Vec<Key>,
     /// The number of answered `Stage` calls.
     staged: usize,
@@ -116,7 +118,14 @@ pub(super) struct LargeStep {
     pub(super) parent: Option<Key>,
     pub(super) purpose: Purpose,
     pub(super) slots: SlotRange,
-    pub(super) command: Bytes,
+    command: Command,
+}
+
+#[derive(Debug)]
+enum Command {
+    /// An encoded call, and the latch that it uses.
+    Call(Bytes, Option<u64>),
+    Check(Query),
 }
 
 /// What a [`LargeStep`] does for its commit.
@@ -126,19 +135,28 @@ pub(super) enum Purpose {
     Record,
     /// Stages parts of the share at this position.
     Stage(usize),
-    /// Checks the latch on scopes.
-    Check,
-    Observe(Observation),
+    /// Checks the latch on scopes, or keys that have no lock.
+    Check { has_keys: bool },
 }
 
 impl Purpose {
     /// Whether the call handles keys. Only such a call counts as progress.
     pub(super) const fn has_keys(self) -> bool {
-        matches!(self, Self::Stage(_) | Self::Observe(_))
+        matches!(self, Self::Stage(_) | Self::Check { has_keys: true })
     }
 }
 
 impl LargeStep {
+    pub(super) fn encode(&self, level: Level) -> Bytes {
+        match &self.command {
+            Command::Call(call, None) => call.clone(),
+            Command::Call(call, latch) => {
+                Envelope::wrap(level, &CommitOptions { latch: *latch, ..CommitOptions::default() }, call)
+            }
+            Command::Check(check) => check.to_command(level),
+        }
+    }
+
     pub(super) const fn work_time(&self) -> Duration {
         if self.purpose.has_keys() { STAGE_TIME } else { Duration::ZERO }
     }
@@ -180,15 +198,14 @@ impl Run {
             limit,
             is_draining,
             latch,
-            checks: checks.unwrap_or_default(),
             unlocked,
             bytes,
             timeout,
             furthest: 0,
             advanced_at: Instant::ZERO,
-            attempt: Attempt::default(),
+            attempt: Attempt { checks: checks.unwrap_or_default(), ..Attempt::default() },
         };
-        // In doubt, all parts are staged again. That risk pays only if it can save more work than it would repeat.
+        // After a failed check, all parts are staged again. That risk pays only if it can save more work than it would repeat.
         if !run.may_restart() || run.unlocked.len() < size.work + size.bytes / BYTES_PER_WORK {
             run.lock_all();
         }
@@ -201,19 +218,11 @@ impl Run {
         parts::add_absent(&mut self.parts, keys, self.limit);
     }
 
-    /// How long a call may take. An observation leaves the commit time to start again.
-    pub(super) fn timeout_of(&self, step: &LargeStep) -> Duration {
-        match step.purpose {
-            Purpose::Observe(_) => OBSERVATION_TIME.min(self.timeout / 4),
-            _ => self.timeout,
-        }
-    }
-
     /// The commit's next step after one of its calls has failed.
     pub(super) fn on_error(&mut self, purpose: Purpose, error: Error) -> Step {
         // Whatever the call has done, the commit is not decided, and staged parts are invisible until it is.
         match error {
-            _ if matches!(purpose, Purpose::Observe(_)) => self.on_doubt(),
+            _ if matches!(purpose, Purpose::Check { .. }) && self.has_unlocked() => self.on_failed_check(),
             Error::Usage(Usage::NoPartition { .. }) => Step::RestartLarge,
             Error::Timeout(wait) => Step::Fail(Error::Unreachable(wait)),
             error if error.is_definite() => Step::Fail(error),
@@ -221,8 +230,8 @@ impl Run {
         }
     }
 
-    /// Adding locks to this attempt would break the order of slots, so another one begins.
-    fn on_doubt(&mut self) -> Step {
+    /// Adding locks to this attempt would break the order of slots, so another one begins, unless the commit has a latch.
+    fn on_failed_check(&mut self) -> Step {
         self.lock_all();
         Step::RestartLarge
     }
@@ -258,14 +267,21 @@ impl Run {
         self.attempt.is_deciding
     }
 
-    pub(super) fn encode_decision(&self, (session, seq): (SessionId, u64), ack_below: u64) -> Option<Bytes> {
+    pub(super) fn encode_decision(
+        &self,
+        level: Level,
+        (session, seq): (SessionId, u64),
+        ack_below: u64,
+    ) -> Option<Bytes> {
         let shares = self.attempt.shares.iter().map(|staging| staging.share).collect();
         let call = LargeCall::Decide { session, seq, ack_below, id: self.attempt.id?, shares };
         // Nothing holds a latch's scopes or the unlocked keys until the decision, so no backup may come before it.
         let precedes_backups = self.latch.is_some() || self.has_unlocked();
-        let options =
-            CommitOptions { is_immediate: precedes_backups, precedes_backups, ..CommitOptions::default() };
-        Some(Envelope::wrap(options, &call.to_command()))
+        Some(Envelope::wrap(
+            level,
+            &CommitOptions { precedes_backups, ..CommitOptions::default() },
+            &call.to_command(),
+        ))
     }
 
     fn primary_step(&self, parent: Option<Key>, call: &LargeCall) -> LargeStep {
@@ -273,7 +289,7 @@ impl Run {
             parent,
             purpose: Purpose::Record,
             slots: single(slot_of(&self.primary_key)),
-            command: call.to_command(),
+            command: Command::Call(call.to_command(), None),
         }
     }
 
@@ -305,7 +321,7 @@ impl Run {
         }
         self.attempt.shares = shares.into_values().collect();
         self.attempt.shares.sort_by_key(|staging| staging.share.slots.first);
-        self.attempt.unobserved = Unobserved::new(&self.unlocked, map);
+        self.attempt.checks.extend(checks_of(&self.unlocked, map, self.limit));
         let slots = self.attempt.shares.iter().map(|staging| staging.share.slots).collect();
         Ok(self.primary_step(Some(key), &LargeCall::Open { primary: slot_of(&self.primary_key), slots }))
     }
@@ -326,11 +342,7 @@ impl Run {
             staging.parts.pop_front();
         }
         let call = LargeCall::Stage { id, growth: staging.growth, is_draining: self.is_draining, parts };
-        let mut command = call.to_command();
-        if self.latch.is_some() {
-            command =
-                Envelope::wrap(CommitOptions { latch: self.latch, ..CommitOptions::default() }, &command);
-        }
+        let command = Command::Call(call.to_command(), self.latch);
         Some(LargeStep {
             parent: Some(key),
             purpose: Purpose::Stage(*current),
@@ -345,38 +357,26 @@ impl Run {
         id.is_some() && *current == shares.len() && !*is_deciding
     }
 
-    /// The next check of the latch, once all keys are locked. The commit takes effect at an instant between the last lock
-    /// and the first check, at which neither its keys nor its scopes can have changed.
+    /// The next check, once all keys are locked. The commit takes effect at an instant between the last lock and the first
+    /// check, at which nothing that it has read can have changed.
     pub(super) fn next_check(&mut self, key: Key) -> Option<LargeStep> {
-        let may_check = self.is_checking() && self.attempt.steps.len() < CHECKS_WINDOW;
-        let check = self.checks.pop_if(|_| may_check)?;
+        let has_keys = self.has_unlocked();
+        let may_check =
+            self.is_checking() && self.attempt.steps.len() < if has_keys { WINDOW } else { CHECKS_WINDOW };
+        let check = self.attempt.checks.pop_if(|_| may_check)?;
         Some(LargeStep {
             parent: Some(key),
-            purpose: Purpose::Check,
+            purpose: Purpose::Check { has_keys },
             slots: check.slots,
-            command: check.to_command(),
+            command: Command::Check(Query::Check(check)),
         })
     }
 
-    /// The next observation of unlocked keys, once all other keys are locked.
-    pub(super) fn next_observation(&mut self, key: Key) -> Option<LargeStep> {
-        if !self.is_checking() || self.attempt.steps.len() >= WINDOW {
-            return None;
-        }
-        let (slots, command, observation) = self.attempt.unobserved.next_page(&self.unlocked, self.limit)?;
-        Some(LargeStep { parent: Some(key), purpose: Purpose::Observe(observation), slots, command })
-    }
-
-    /// Handles the answer to the call `key`, which is a check or an observation.
+    /// Handles the answer to the call `key`, which is a check.
     pub(super) fn on_response(&mut self, key: Key, purpose: Purpose, response: &Response) -> Progress {
         match purpose {
-            Purpose::Check if matches!(response, Response::Held(_)) => {}
-            Purpose::Check => return Progress::Commit(conflict()),
-            Purpose::Observe(observation) => match observation.judge(response) {
-                Finding::StayedAbsent => {}
-                Finding::Doubt => return Progress::Commit(self.on_doubt()),
-                Finding::Present => return Progress::Commit(conflict()),
-            },
+            Purpose::Check { .. } if matches!(response, Response::Held(_)) => {}
+            Purpose::Check { .. } => return Progress::Commit(self.on_failed_check()),
             Purpose::Record | Purpose::Stage(_) => return Progress::Call(Step::Malformed),
         }
         self.attempt.steps.retain(|step| *step != key);
@@ -387,10 +387,7 @@ impl Run {
     /// The decision is sent only once every part is in its partition's log, so the servers can apply it alone, and once
     /// everything that has no lock is confirmed.
     const fn is_ready(&self) -> bool {
-        self.is_checking()
-            && self.attempt.steps.is_empty()
-            && self.checks.is_empty()
-            && self.attempt.unobserved.is_empty()
+        self.is_checking() && self.attempt.steps.is_empty() && self.attempt.checks.is_empty()
     }
 
     /// The `Open` that begins an attempt, or a `Renew` if one is due.
@@ -443,7 +440,7 @@ impl Run {
         let share = match purpose {
             Purpose::Record => None,
             Purpose::Stage(at) => Some(&mut attempt.shares[at].share),
-            Purpose::Check | Purpose::Observe(_) => return Progress::Call(Step::Malformed),
+            Purpose::Check { .. } => return Progress::Call(Step::Malformed),
         };
         match (reply, share) {
             (LargeReply::Opened(id), None) => {

@@ -14,11 +14,12 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{GroupId, SessionId, Version};
 use haystack_wire::message::client::{Effect, Refusal, Versioned, Write};
 use haystack_wire::message::data::{
-    self as wire, Action, Change, Condition, Expiry, Item, Observed, Query, Response, Test, Transaction,
+    self as wire, Action, Change, Condition, Expiry, Item, Observed, Response, Test, Transaction,
     UNCOMMITTED, Verdict, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::download::{DOWNLOAD_LIMIT, LONG_VALUE};
+use haystack_wire::message::fetch::Fetch;
 use haystack_wire::message::large::LARGE_ROW_LIMIT;
 use haystack_wire::message::rows::{EDITED_ROWS_MAX, ROW_BYTES_MAX};
 use haystack_wire::slot::slot_of;
@@ -125,10 +126,7 @@ impl Oversized {
         let (work, range) = match txn.next(now, map) {
             Next::Wait => return None,
             Next::End(outcome) => return self.end(id, outcome, ledger),
-            Next::Read(range) => (
-                Work::Request(Request::Query(Query::Observe { keys: txn.keys[range.clone()].to_vec() })),
-                range,
-            ),
+            Next::Read(range) => (Work::Request(Fetch::of(txn.keys[range.clone()].to_vec()).into()), range),
             Next::Commit(commit) => match Run::new(commit, self.part_size, txn.timeout) {
                 Ok(run) => (Work::Large(Box::new(run)), 0..0),
                 Err(error) => return self.end(id, Err(error), ledger),
@@ -336,6 +334,7 @@ fn action(change: Change) -> Action {
         Change::Put { value, expiry } => Action::Put { value, expiry },
         Change::Expire(expiry) => Action::Expire(expiry),
         Change::Delete => Action::Delete,
+        Change::Emptied(expiry) => Action::Emptied(expiry),
         Change::Edit(edit) => Action::Edit(edit),
         Change::Patch(patch) => Action::Patch(patch),
         Change::Touch(expiry) => Action::Touch(expiry),

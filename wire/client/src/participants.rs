@@ -12,11 +12,11 @@ use haystack_wire::message::data::{
     self, Action, Call, Locked, Remote, TIMEOUT_MAX_MS, Transaction, TransactionId, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::latch::{CommitOptions, Guard};
+use haystack_wire::message::envelope::CommitOptions;
 use haystack_wire::message::rows::Base;
 use haystack_wire::slot::slot_of;
 
-use crate::calls::{distinct_keys, guard, work_time};
+use crate::calls::{distinct_keys, guard_absences, work_time};
 use crate::data::Absences;
 use crate::key::Key;
 
@@ -98,7 +98,6 @@ pub(super) struct Part {
     pub(super) slots: SlotRange,
     pub(super) call: Call,
     pub(super) options: CommitOptions,
-    pub(super) guard: Option<Guard>,
 }
 
 /// An upper estimate of the bytes by which an operation grows its partition.
@@ -124,6 +123,7 @@ fn growth(data::Op { key, action }: &data::Op, is_overwrite: bool) -> usize {
         | Action::Post { .. }
         | Action::Inspect
         | Action::Delete
+        | Action::Emptied(_)
         | Action::Expire(_)
         | Action::Touch(_) => 0,
     }
@@ -226,7 +226,7 @@ impl Participants {
         &self,
         parent: Key,
         range: Range<usize>,
-        options: CommitOptions,
+        mut options: CommitOptions,
         absences: &Absences,
     ) -> Part {
         let keys = &self.keys[range];
@@ -237,8 +237,8 @@ impl Participants {
             keys: keys.iter().map(|planned| planned.wanted.clone()).collect(),
         };
         let slots = SlotRange { first: keys[0].slot, last: keys[keys.len() - 1].slot };
-        let guard = guard(absences, slots, keys.iter().map(|planned| &planned.wanted.key));
-        Part { parent: Some(parent), slots, call, options, guard }
+        guard_absences(&mut options.guard, absences, slots, keys.iter().map(|planned| &planned.wanted.key));
+        Part { parent: Some(parent), slots, call, options }
     }
 
     /// If a participant has started a new history since it locked its keys, and so may have lost the locks, returns

@@ -18,8 +18,9 @@ use haystack_wire::Instant;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Response, TRANSACTION_BYTES_MAX};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::latch::CommitOptions;
+use haystack_wire::message::envelope::CommitOptions;
+use haystack_wire::message::query::Query;
+use haystack_wire::message::reservation::Guard;
 
 use crate::calls::TOO_LARGE;
 use crate::coordinator::{Coordinator, Phase};
@@ -85,7 +86,7 @@ pub(super) fn next_call(
     if is_immediate {
         deadline = deadline.min(now + PARALLEL_WAIT_MIN.max(answer_time.bound() * 2));
     }
-    let options = CommitOptions { is_immediate, ..coordinator.commit.options };
+    let options = CommitOptions { is_immediate, guard: Guard::default(), ..coordinator.commit.options };
     let part = participants.prepare(key, range.clone(), options, &coordinator.commit.absences);
     // Locks count only in the history that granted them.
     let bound =
@@ -103,9 +104,9 @@ pub(super) fn end(
     outcome: Result<Answer, Error>,
     ops: &mut Ops,
     map: Option<&PartitionMap>,
-) -> Option<(Key, Vec<KeyRequest>, Step)> {
+) -> Option<(Key, Vec<Query>, Step)> {
     let Work::Part(part) = &op.work else { return None };
-    let Part { parent: Some(parent), options, .. } = **part else { return None };
+    let Part { parent: Some(parent), ref options, .. } = **part else { return None };
     let history = op.bound?.history;
     let parent_op = ops.get_mut(parent)?;
     let may_fall_back = options.is_immediate && now < parent_op.deadline;

@@ -25,7 +25,7 @@ use crate::work::Work;
 /// Immediate retries after refusals, before backing off. Enough to follow hints to the leader, but too few to spin
 /// between two daemons that point at each other.
 const IMMEDIATE_RETRIES: u32 = 3;
-/// A `Take` that is refused sooner than this did not wait in the leader's queue, where the wait is 50 ms.
+/// A latch that is refused sooner than this did not wait in the leader's queue, where the wait is 50 ms.
 const QUEUED_TAKE_MIN: Duration = Duration::from_millis(25);
 /// How often a daemon that knows no leader is asked for its map.
 const LEADERLESS_MAP_PERIOD: Duration = Duration::from_secs(1);

@@ -66,7 +66,7 @@ impl Retries {
             (Backoff::Overloaded, work) if work.holds_locks() => (PAUSE_MIN, backoff),
             (
                 Backoff::Overloaded,
-                Work::Commit(_) | Work::LargeStep(_) | Work::Request(Request::Flush(_) | Request::Add(_)),
+                Work::Commit(_) | Work::LargeStep(_) | Work::Request(Request::Flush(..) | Request::Add(_)),
             ) => (PAUSE_MIN, backoff * CALL_BACKOFF_FACTOR),
             (Backoff::Overloaded | Backoff::Transient, _) => (backoff, backoff_most),
             // A reconfiguration usually takes a few round trips, so the first pause is one round trip.

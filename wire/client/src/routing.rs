@@ -5,6 +5,7 @@ use haystack_wire::Instant;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, HistoryId, NodeId, SessionId};
+use haystack_wire::level::Level;
 use haystack_wire::link::{Endpoint, LinkId, SendError};
 use haystack_wire::message::ClientMessage;
 use haystack_wire::message::admin::SlotRange;
@@ -12,7 +13,7 @@ use haystack_wire::message::client::{Command, Request, RequestBody, WriteRequest
 use haystack_wire::message::data::Call;
 use haystack_wire::message::directory::{Partition, PartitionMap};
 use haystack_wire::message::download::DownloadRequest;
-use haystack_wire::message::latch::Envelope;
+use haystack_wire::message::envelope::{CommitOptions, Envelope};
 
 use crate::calls::fence;
 use crate::data::{self, AdminTarget};
@@ -147,7 +148,8 @@ impl Router {
         let sent = if is_blocked {
             Err(SendError::WouldBlock)
         } else {
-            send(&mut servers.endpoint, now, link, key, op)
+            let level = servers.level(link);
+            send(&mut servers.endpoint, now, (link, level), key, op)
         };
         match sent {
             Ok(()) => {
@@ -266,7 +268,13 @@ impl Router {
 }
 
 /// Sends an operation's next attempt. A write must already have its sequence number, or nothing is sent.
-fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut Op) -> Result<(), SendError> {
+fn send(
+    endpoint: &mut Endpoint,
+    now: Instant,
+    (link, level): (LinkId, Level),
+    key: Key,
+    op: &mut Op,
+) -> Result<(), SendError> {
     let id = key.request_id(op.attempts);
     let group = op.group;
     let history = op.history;
@@ -291,7 +299,7 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
         (Work::Request(data::Request::Admin(_, request)), _) => {
             return endpoint.send(now, link, Class::Client, encode_whole(&request.clone().into_message(id)));
         }
-        (work, number) => match encode_command(work, number, ack_below, may_be_held) {
+        (work, number) => match encode_command(level, work, number, ack_below, may_be_held) {
             Some(command) => RequestBody::Command(command),
             None => return Ok(()),
         },
@@ -302,16 +310,22 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
 
 /// Encodes the next attempt of a request that travels as a command.
 fn encode_command(
+    level: Level,
     work: &mut Work,
     number: Option<(SessionId, u64)>,
     ack_below: u64,
     may_be_held: bool,
 ) -> Option<Bytes> {
-    use data::Request::{Add, Backup, Flush, Keys, Query, Resolve, Scope, Track};
+    use data::Request::{Add, Backup, Flush, Query, Resolve, Track};
     Some(match work {
-        Work::Request(Flush(flush)) => {
+        Work::Request(Flush(flush, latch)) => {
             let (session, seq) = number?;
-            encode_whole(&Call::Flush { session, seq, ack_below, flush: flush.clone() })
+            let options = CommitOptions { latch: *latch, ..CommitOptions::default() };
+            Envelope::encode_call(
+                level,
+                &options,
+                &Call::Flush { session, seq, ack_below, flush: flush.clone() },
+            )
         }
         Work::Request(Add(write)) => {
             let (session, seq) = number?;
@@ -320,21 +334,19 @@ fn encode_command(
         Work::Request(Resolve(ticket, _)) | Work::Fence(ticket, _) => {
             fence(ticket.session, ticket.seq, &ticket.key)
         }
-        Work::Request(Query(query)) => encode_whole(query),
-        Work::Request(Keys(request)) | Work::Release(request) => encode_whole(request),
+        Work::Request(Query(query)) | Work::Release(query) => query.to_command(level),
         Work::Request(Backup(request)) => encode_whole(&**request),
         Work::Request(Track(request)) => encode_whole(&**request),
-        Work::Request(Scope(request)) => request.to_command(),
         Work::Request(_) => return None,
-        Work::Commit(coordinator) => coordinator.encode(number, ack_below),
-        Work::Large(run) => run.encode_decision(number?, ack_below)?,
+        Work::Commit(coordinator) => coordinator.encode(level, number, ack_below),
+        Work::Large(run) => run.encode_decision(level, number?, ack_below)?,
         Work::Forward(forward) => forward.encode(number?, ack_below, may_be_held),
         Work::Open => RequestBody::command(&Command::OpenSession),
         Work::Close => {
             let (session, ack_below) = number?;
             RequestBody::command(&Command::CloseSession { session, ack_below })
         }
-        Work::Part(part) => Envelope::encode_guarded(part.guard.as_ref(), part.options, &part.call),
-        Work::LargeStep(step) => step.command.clone(),
+        Work::Part(part) => Envelope::encode_call(level, &part.options, &part.call),
+        Work::LargeStep(step) => step.encode(level),
     })
 }

@@ -8,6 +8,7 @@ use haystack_wire::Instant;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
+use haystack_wire::level::Level;
 use haystack_wire::link::{Age, Endpoint, LinkId};
 use haystack_wire::message::ClientMessage;
 use haystack_wire::message::admin::AdminRequest;
@@ -59,6 +60,8 @@ pub(super) struct Server {
     round_trips: [Option<Duration>; 3],
     /// Whether reads gain from this daemon's votes. `None` until it has said so.
     pub(super) takes_votes: Option<bool>,
+    /// The feature level of the daemon's cluster, as far as it has told.
+    level: Level,
     /// The details of the daemon's latest status.
     pub(super) details: Option<Box<Details>>,
     /// Operations that wait for space in the link's send window.
@@ -141,6 +144,8 @@ pub(super) struct Servers {
     pub(super) addresses: Vec<SocketAddr>,
     /// Addresses dialled because the map names them.
     pub(super) dialled: BTreeSet<SocketAddr>,
+    /// See [`Client::assume_level`](crate::Client::assume_level).
+    pub(super) assumed_level: Option<Level>,
     all: BTreeMap<LinkId, Server>,
     /// False if no map request is pending or planned. Polling for the next timeout then skips `all`.
     may_ask: bool,
@@ -154,6 +159,7 @@ impl Servers {
             map: None,
             addresses,
             dialled: BTreeSet::new(),
+            assumed_level: None,
             all: BTreeMap::new(),
             may_ask: false,
         };
@@ -227,6 +233,18 @@ impl Servers {
         }
     }
 
+    pub(super) fn note_level(&mut self, link: LinkId, level: Level) {
+        if let Some(server) = self.all.get_mut(&link) {
+            server.level = level;
+        }
+    }
+
+    /// The feature level for the requests on a link.
+    #[inline]
+    pub(super) fn level(&self, link: LinkId) -> Level {
+        self.assumed_level.unwrap_or_else(|| self.all.get(&link).map_or(Level::OLDEST, |server| server.level))
+    }
+
     pub(super) fn note_takes_votes(&mut self, link: LinkId, takes_votes: bool) {
         if let Some(server) = self.all.get_mut(&link) {
             server.takes_votes = Some(takes_votes);
@@ -287,6 +305,7 @@ impl Servers {
             measure_at: now,
             round_trips: [None; 3],
             takes_votes: None,
+            level: Level::OLDEST,
             blocked: VecDeque::new(),
         };
         self.all.insert(link, server);

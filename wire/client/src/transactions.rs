@@ -7,7 +7,7 @@ use haystack_wire::ids::Version;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{TransactionId, Verdict};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::query::Query;
 
 use crate::completion::OpId;
 use crate::coordinator::{Coordinator, Phase};
@@ -27,7 +27,7 @@ pub(super) const PARTICIPANTS_MAX: usize = 16_384;
 /// What a try has held when it is replaced by the next one.
 pub(super) struct Restart {
     pub(super) next: Key,
-    pub(super) releases: Vec<KeyRequest>,
+    pub(super) releases: Vec<Query>,
     pub(super) participants: Option<Box<Participants>>,
 }
 

@@ -5,12 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Call, Query, WATCH_WAIT_MAX_MS};
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::data::{Call, WATCH_WAIT_MAX_MS};
+use haystack_wire::message::fetch::Fetch;
+use haystack_wire::message::query::{List, Query, Watch};
+use haystack_wire::message::reservation::{Check, Reserve};
 use haystack_wire::slot::slot_of;
 use haystack_wire::unacked::unacked_tag;
 
-use crate::calls::{keys_of, single, span, work_time};
+use crate::calls::{single, span, work_time};
 use crate::coordinator::{Coordinator, Phase};
 use crate::data::Request;
 use crate::error::{Error, Ticket};
@@ -31,7 +33,7 @@ pub(super) enum Work {
     /// Closes a session in the operation's group.
     Close,
     /// A `Release` that the client sends for a latch that a transaction's own calls will not end.
-    Release(KeyRequest),
+    Release(Query),
     /// A `Prepare` or `Finish` that the client sends for a transaction.
     Part(Box<Part>),
     /// A `Resolve` that the client sends to unlock the keys of a transaction that ended with an unknown outcome.
@@ -64,14 +66,7 @@ impl Work {
         match self {
             Self::Request(
                 Request::Scan { slots, .. }
-                | Request::Query(
-                    Query::List { slots, .. }
-                    | Query::ListTyped { slots, .. }
-                    | Query::ListFlushable { slots, .. }
-                    | Query::Watch { slots, .. }
-                    | Query::WatchWhole { slots, .. }
-                    | Query::ChangesTyped { slots, .. },
-                ),
+                | Request::Query(Query::List(List { slots, .. }) | Query::Watch(Watch { slots, .. })),
             ) => Some(*slots),
             Self::Request(Request::Backup(request)) => Some(request.slots),
             _ => None,
@@ -86,21 +81,20 @@ impl Work {
             Self::Request(Request::Write(write)) => of_key(write.key()),
             Self::Request(Request::Get { key, .. }) | Self::Forward(Forward { key, .. }) => of_key(key),
             Self::Request(Request::Add(write)) => of_key(&write.key),
-            Self::Request(Request::Query(
-                Query::AwaitRelease { key, .. } | Query::AwaitTurn { key, .. } | Query::IdleTime(key),
-            )) => of_key(key),
-            Self::Request(Request::Flush(flush)) => Some(single(flush.slot)),
+            Self::Request(Request::Flush(flush, _)) => Some(single(flush.slot)),
             Self::Request(Request::Resolve(ticket, _)) | Self::Fence(ticket, _) => of_key(&ticket.key),
             Self::Request(Request::Query(Query::Census { slot })) => Some(single(*slot)),
-            Self::Request(Request::Query(Query::Count { slots })) => Some(*slots),
             Self::Request(Request::Query(
-                query @ (Query::Read { .. } | Query::Observe { .. } | Query::Wait { .. }),
-            )) => span(keys_of(query).map(|key| slot_of(key))),
-            Self::Request(Request::Keys(request)) | Self::Release(request) => {
-                span(request.keys().map(|key| slot_of(key)))
+                Query::Count { slots }
+                | Query::List(List { slots, .. })
+                | Query::Watch(Watch { slots, .. })
+                | Query::Reserve(Reserve { slots, .. })
+                | Query::Check(Check { slots, .. }),
+            )) => Some(*slots),
+            Self::Request(Request::Query(query)) | Self::Release(query) => {
+                span(query.keys().map(|key| slot_of(key)))
             }
             Self::Request(Request::Track(request)) => Some(request.slots),
-            Self::Request(Request::Scope(request)) => Some(request.slots),
             Self::Commit(coordinator) => Some(coordinator.local),
             Self::Part(part) => Some(part.slots),
             Self::Large(run) => of_key(run.primary_key()),
@@ -116,7 +110,7 @@ impl Work {
             Self::Request(Request::Write(write)) => write.key().clone(),
             Self::Request(Request::Add(write)) => write.key.clone(),
             // Any key of the slot will do.
-            Self::Request(Request::Flush(flush)) => Bytes::copy_from_slice(&unacked_tag(flush.slot)),
+            Self::Request(Request::Flush(flush, _)) => Bytes::copy_from_slice(&unacked_tag(flush.slot)),
             Self::Commit(coordinator) => coordinator.primary_key(),
             Self::Large(run) => run.primary_key().clone(),
             Self::Forward(forward) => forward.key.clone(),
@@ -141,7 +135,12 @@ impl Work {
 
     /// Whether the request waits in the leader's queue for a latch.
     pub(super) const fn takes_latch(&self) -> bool {
-        matches!(self, Self::Request(Request::Keys(KeyRequest::Take { .. }) | Request::Scope(_)))
+        matches!(
+            self,
+            Self::Request(Request::Query(
+                Query::Fetch(Fetch { latch: Some(_), .. }) | Query::Reserve(Reserve { latch: Some(_), .. })
+            ))
+        )
     }
 
     /// Whether the leader is expected to answer without waiting for other clients, so that the time until the answer
@@ -154,20 +153,15 @@ impl Work {
     /// Whether the request is a read for which the leader must prove that it still leads.
     pub(super) const fn needs_confirmation(&self) -> bool {
         match self {
-            Self::Request(Request::Query(query)) => !matches!(
-                query,
-                Query::Watch { .. }
-                    | Query::AwaitRelease { .. }
-                    | Query::AwaitTurn { .. }
-                    | Query::IdleTime(_)
-                    | Query::WatchWhole { .. }
-                    | Query::ChangesTyped { .. }
-                    | Query::Wait { .. }
-            ),
             Self::Request(
                 Request::Get { stale: false, .. }
                 | Request::Scan { .. }
-                | Request::Keys(KeyRequest::Fetch { is_peek: false, .. }),
+                | Request::Query(
+                    Query::Fetch(Fetch { is_peek: false, latch: None, .. })
+                    | Query::List(_)
+                    | Query::Count { .. }
+                    | Query::Census { .. },
+                ),
             ) => true,
             Self::Commit(coordinator) => coordinator.is_reading(),
             _ => false,
@@ -177,7 +171,9 @@ impl Work {
     /// Whether the request needs a session and a sequence number before it is sent.
     pub(super) const fn needs_session(&self) -> bool {
         match self {
-            Self::Request(Request::Write(_) | Request::Flush(_) | Request::Add(_)) | Self::Forward(_) => true,
+            Self::Request(Request::Write(_) | Request::Flush(..) | Request::Add(_)) | Self::Forward(_) => {
+                true
+            }
             Self::Commit(coordinator) => coordinator.is_new(),
             Self::Large(run) => run.is_deciding(),
             _ => false,
@@ -212,7 +208,15 @@ impl Work {
     /// Whether the request's transaction may hold locks that other requests wait for.
     pub(super) const fn holds_locks(&self) -> bool {
         match self {
-            Self::Request(request) => matches!(request, Request::Keys(_) | Request::Scope(_)),
+            Self::Request(request) => matches!(
+                request,
+                Request::Query(
+                    Query::Fetch(Fetch { is_plain: false, .. })
+                        | Query::Reserve(_)
+                        | Query::Check(_)
+                        | Query::Release { .. }
+                )
+            ),
             Self::Commit(coordinator) => coordinator.participants.is_some(),
             Self::Large(_) | Self::Release(_) | Self::Part(_) | Self::Fence(..) => true,
             Self::Forward(_) | Self::Open | Self::Close | Self::LargeStep(_) => false,
@@ -224,10 +228,7 @@ impl Work {
     #[inline]
     pub(super) fn work_time(&self) -> Option<Duration> {
         Some(match self {
-            Self::Request(
-                Request::Query(Query::Read { keys } | Query::Observe { keys })
-                | Request::Keys(KeyRequest::Fetch { keys, .. } | KeyRequest::Take { keys, .. }),
-            ) => work_time(keys.len()),
+            Self::Request(Request::Query(Query::Fetch(fetch))) => work_time(fetch.keys.len()),
             Self::Commit(coordinator) => coordinator.work_time(),
             Self::Part(part) if let Call::Prepare { keys, .. } = &part.call => work_time(keys.len()),
             Self::Part(part) if let Call::Finish { updates, unchanged, .. } = &part.call => {

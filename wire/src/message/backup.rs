@@ -1,6 +1,6 @@
 //! Point-in-time backups (docs/internals/storage.md#backups).
 //!
-//! A [`BackupRequest`] travels like a [`Query`](super::data::Query), with a tag that no query has. It is therefore forwarded
+//! A [`BackupRequest`] travels like a [`Query`](super::query::Query), with a tag that no query has. It is therefore forwarded
 //! like any read.
 
 use std::time::Duration;

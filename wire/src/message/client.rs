@@ -12,17 +12,16 @@
 //! | First byte | Contents |
 //! |---|---|
 //! | 1 to 5, 7 | A `Command` |
-//! | 6 | Only in the log: a time stamp, then a command or call. See `data::stamp` |
+//! | 6, 8 | Only in the log: a time stamp, then a command or call. See `data::stamp` |
 //! | 16 to 24, 26, 64 | A `data::Call` |
 //! | 25 | A `large::LargeCall` follows |
-//! | 30, 31 | A `latch::Envelope`, within which 29 marks a filter |
-//! | 32 to 36, 47 to 50, 65, 66 | A `data::Query` |
-//! | 37 to 39 | A `fetch::KeyRequest` |
+//! | 30 to 35, 37 to 39, 48, 50, 63, 65, 68 | An envelope or query of release 0.7.0. See `previous` |
+//! | 36, 47, 49, 66, 67, 70, 71, 73 to 79 | A `query::Query` |
 //! | 40 to 46, 52 to 54 | A `backup::BackupRequest` |
 //! | 56 | A `forward::ForwardRequest` follows |
 //! | 57 to 59 | A `download::DownloadRequest` |
 //! | 60 to 62 | A `tracking::TrackRequest` |
-//! | 63 | A `scope::ScopeRequest` follows |
+//! | 80 | An `envelope::Envelope` |
 
 mod borrowed;
 mod codec;
@@ -34,6 +33,7 @@ use super::data::{Item, Listed, Response};
 use super::detached::DownloadReply;
 use super::directory::SlotRange;
 use super::large::LargeReply;
+use crate::codec::DecodeError;
 use crate::codec::Encode as _;
 use crate::grant::Denial;
 use crate::ids::{Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
@@ -335,6 +335,8 @@ pub enum Refusal {
     Declined(Decline),
     /// The grant of the key's user does not allow this, or the session belongs to another key.
     Denied(Box<Denial>),
+    /// The request has an option with this tag, which this daemon does not know.
+    UnknownOption(u8),
 }
 
 impl Refusal {
@@ -351,7 +353,18 @@ impl Refusal {
                 | RestoreEnded
                 | Declined(_)
                 | Denied(_)
+                | Self::UnknownOption(_)
         )
+    }
+}
+
+impl From<DecodeError> for Refusal {
+    fn from(error: DecodeError) -> Self {
+        if let DecodeError::UnknownOption(_, tag) = error {
+            Self::UnknownOption(tag)
+        } else {
+            Self::Malformed
+        }
     }
 }
 
@@ -365,13 +378,13 @@ impl From<Denial> for Refusal {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decline {
-    /// The commit [is merged](super::latch::CommitOptions::is_merged), and one of its keys is watched.
+    /// The commit [is merged](super::envelope::CommitOptions::is_merged), and one of its keys is watched.
     Watched,
-    /// A key in the commit's [filter](super::latch::CommitOptions::no_unacked) may have unacknowledged deliveries.
+    /// A key in the commit's [filter](super::envelope::CommitOptions::no_unacked) may have unacknowledged deliveries.
     Unacked,
-    /// A key of the commit's [`Guard`](super::latch::Guard) may have been set.
+    /// A [reservation](super::reservation) of the commit is not intact.
     Guard,
-    /// The commit [is immediate](super::latch::CommitOptions::is_immediate), and would wait or fail.
+    /// The commit [is immediate](super::envelope::CommitOptions::is_immediate), and would wait.
     Contended,
     /// The commit has predecessors, so a full partition cannot tell whether it fits.
     Predecessors,

@@ -1,14 +1,14 @@
 //! The operations of feature level 3: expiry, counters, transactions, prefixes and watches (docs/internals/partitions.md#transactions).
 //!
-//! A [`Call`] or a [`Query`] travels as the bytes of a [`RequestBody::Command`](super::client::RequestBody::Command),
+//! A [`Call`] or a [`Query`](super::query::Query) travels as the bytes of a [`RequestBody::Command`](super::client::RequestBody::Command),
 //! with tags that no [`Command`](super::client::Command) has.
 //!
 //! A call needs the right to write. It also needs the right to read if it is a `Recover`, or has a `Get`, an `Inspect` or a
 //! key with `needs_value`. Only leaders make the calls `Subscribe`, `Tick`, `SetOrigin`, `Resume`, `EndSession`,
 //! `TrimHistory`, `Evict` and `ExpireFields`.
 //!
-//! A leader appends every call behind the byte 6 and a varint with the time in microseconds. While the partition has
-//! deadlines, it stamps `Write::Delete` and `Write::Cas` in the same way. The declarations of the layouts are in
+//! A leader appends every call behind the byte 6 or [8](stamp_with) and a varint with the time in microseconds. While the
+//! partition has deadlines or collections, it stamps `Write::Delete` and `Write::Cas` in the same way. The declarations of the layouts are in
 //! `data/codec.rs`.
 
 mod codec;
@@ -26,12 +26,12 @@ use super::flush::Flush;
 use super::forward::Receipt;
 use super::pipelining::Predecessor;
 use super::rows::{Excerpt, Type};
-use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
+use crate::ids::{GroupId, LogIndex, SessionId, Slot, Version};
 use crate::slot::slot_of;
 
 pub use super::expiry::{Date, DueFields, EXPIRED_FIELDS_MAX, Expiry, Moment, TTL_MAX_MS};
 pub use super::limits::TRANSACTION_BYTES_MAX;
-pub use codec::{Kind, stamp, unstamp};
+pub use codec::{Kind, passes_on, stamp, stamp_with, unstamp};
 pub use transaction::{
     Action, Change, Condition, Failure, KeyChange, Op, OpResult, Test, Transaction, Verdict, evaluate,
     parse_number,
@@ -43,9 +43,9 @@ pub const OPERATIONS_MAX: usize = 100_000;
 pub const KEYS_MAX: usize = 32_000;
 /// Longest time for which a [`Call::Prepare`] may lock keys before their partition recovers the transaction.
 pub const TIMEOUT_MAX_MS: u32 = 30_000;
-/// Longest time for which a leader holds a [`Query::Watch`] or [`Query::Wait`] that has no changes to return.
+/// Longest time for which a leader holds a [`Query::Watch`](super::query::Query::Watch) or [`Query::Wait`](super::query::Query::Wait) that has no changes to return.
 pub const WATCH_WAIT_MAX_MS: u32 = 10_000;
-/// Maximum keys of a [`Query::Wait`]. That many of the longest keys fit one request.
+/// Maximum keys of a [`Query::Wait`](super::query::Query::Wait). That many of the longest keys fit one request.
 pub const WAIT_KEYS_MAX: usize = 48;
 /// Per partition, the maximum number of waiting watchers and of distinct watched patterns.
 pub const WATCHERS_MAX: usize = 10_000;
@@ -66,7 +66,7 @@ pub struct Item {
     pub version: Version,
     /// The remaining time to live, rounded up; `None` if the key does not expire.
     pub ttl_ms: Option<u64>,
-    /// The date of an [`Expiry::At`]. Only a read with [`Selection::DATES`](super::rows::Selection::DATES) returns it.
+    /// The date of an [`Expiry::At`]. Only a read with [`Times::Dates`](super::fetch::Times::Dates) returns it.
     pub date: Option<Date>,
 }
 
@@ -91,7 +91,7 @@ pub struct Wanted {
     pub needs_value: bool,
 }
 
-/// A key of a [`Query::Wait`].
+/// A key of a [`Query::Wait`](super::query::Query::Wait).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AwaitedKey {
     /// The key.
@@ -132,7 +132,8 @@ impl Locked {
         self
     }
 
-    /// Whether the key holds a collection. Only known if the transaction needs the key's value.
+    /// Whether the key holds a collection, which is only known if the transaction needs the key's value. For an absent key,
+    /// whether it is a queue with [unacknowledged deliveries](crate::unacked).
     pub const fn is_collection(&self) -> bool {
         self.lock.group.0 & Self::COLLECTION != 0
     }
@@ -271,10 +272,10 @@ pub enum Call {
         /// The transaction.
         id: TransactionId,
     },
-    /// Starts or continues recording changes for a watch. The leader proposes this call for a [`Query::Watch`], and the
+    /// Starts or continues recording changes for a watch. The leader proposes this call for a [`Query::Watch`](super::query::Query::Watch), and the
     /// responses are those of that query.
     Subscribe {
-        /// See [`Query::Watch`].
+        /// See [`Query::Watch`](super::query::Query::Watch).
         slots: SlotRange,
         /// The watched keys.
         pattern: Pattern,
@@ -362,144 +363,6 @@ pub enum Call {
     },
 }
 
-/// A read-only request. It requires the read right, but no session.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Query {
-    /// Reads keys of one partition atomically. Answered by [`Response::Items`] or [`Response::TooLarge`].
-    Read {
-        /// The keys.
-        keys: Vec<Wanted>,
-    },
-    /// Reads a page of a partition's keys in order, atomically. Answered by [`Response::Page`] or [`Response::Skipped`].
-    List {
-        /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
-        slots: SlotRange,
-        /// Return only keys with this prefix.
-        prefix: Bytes,
-        /// Return only keys after this one.
-        after: Option<Bytes>,
-        /// Approximate bytes to return. At least one key is returned.
-        limit: u32,
-        /// Whether to return values.
-        values: bool,
-    },
-    /// Like [`Self::List`], but also tells which keys hold collections. Answered by
-    /// [`Response::TypedPage`] or [`Response::Skipped`].
-    ListTyped {
-        /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
-        slots: SlotRange,
-        /// Return only keys with this prefix.
-        prefix: Bytes,
-        /// Return only keys after this one.
-        after: Option<Bytes>,
-        /// Approximate bytes to return. At least one key is returned.
-        limit: u32,
-        /// Whether to return the values of strings.
-        values: bool,
-    },
-    /// Like [`Self::List`] without values, but omits [named locks](crate::named_lock). It needs feature level 9.
-    ListFlushable {
-        /// See [`Self::List`].
-        slots: SlotRange,
-        /// Return only keys with this prefix.
-        prefix: Bytes,
-        /// Return only keys after this one.
-        after: Option<Bytes>,
-        /// Approximate bytes to examine.
-        limit: u32,
-    },
-    /// Counts a partition's keys by database. Answered by [`Response::Census`].
-    Census {
-        /// Any slot of the partition. The slot of one of databases 1 to 15 asks about that database alone, unless it is
-        /// the partition's first: the other counts may then lack transactions that still hold their locks.
-        slot: Slot,
-    },
-    /// Waits for changes. Answered by [`Response::Changes`], [`Response::HistoryLost`] or [`Response::TooManyWatchers`].
-    Watch {
-        /// The slots that the client expects the partition to own. After a split the request is refused with
-        /// `WrongGroup`, and `from` is valid in each resulting partition.
-        slots: SlotRange,
-        /// The history that `from` belongs to. If the partition is in another history, the answer is
-        /// [`Response::HistoryLost`].
-        history: HistoryId,
-        /// The keys.
-        pattern: Pattern,
-        /// The `next` of the previous answer. `None` begins a watch, and is answered at once.
-        from: Option<LogIndex>,
-        /// How long the leader may hold the request.
-        wait_ms: u32,
-    },
-    /// Reads the changes of a running [`Self::Watch`] again, without waiting. Answered like that query, or by
-    /// [`Response::TypedChanges`] if a collection has changed.
-    ChangesTyped {
-        /// See [`Self::Watch`].
-        slots: SlotRange,
-        /// The history that `from` belongs to.
-        history: HistoryId,
-        /// The keys.
-        pattern: Pattern,
-        /// The position of the first change to return.
-        from: LogIndex,
-    },
-    /// Continues a [`Self::Watch`] for a watcher that keeps a copy. The answer is also [`Response::HistoryLost`] if a flush
-    /// or a large commit may begin to arrive in steps at or after `from`. It needs feature level 9.
-    WatchWhole {
-        /// See [`Self::Watch`].
-        slots: SlotRange,
-        /// The history that `from` belongs to.
-        history: HistoryId,
-        /// The keys.
-        pattern: Pattern,
-        /// The position of the first change to return.
-        from: LogIndex,
-        /// How long the leader may hold the request.
-        wait_ms: u32,
-        /// Whether to answer like [`Self::ChangesTyped`], which never waits.
-        typed: bool,
-    },
-    /// Like [`Self::Read`], but lets the client detect writes between two reads, even for absent keys. Answered by
-    /// [`Response::Observed`] or [`Response::TooLarge`], or by [`Response::Fetched`] if a key holds a collection.
-    Observe {
-        /// The keys.
-        keys: Vec<Wanted>,
-    },
-    /// Waits until one of these keys of one partition is written as a collection. A key that is not as it was seen
-    /// ends the wait at once. Answered by [`Response::Woken`].
-    Wait {
-        /// The keys.
-        keys: Vec<AwaitedKey>,
-        /// How long the leader may hold the request.
-        wait_ms: u32,
-    },
-    /// Queues for a [named lock](crate::named_lock). Answered by [`Response::Woken`], with position 0 once the client
-    /// should try to take the lock.
-    AwaitRelease {
-        /// The lock's key.
-        key: Bytes,
-        /// How long the leader may hold the request.
-        wait_ms: u32,
-    },
-    /// Like [`Self::AwaitRelease`], but the client keeps its place from one request to the next. Earlier releases refuse it.
-    AwaitTurn {
-        /// The lock's key.
-        key: Bytes,
-        /// How long the leader may hold the request. With 0, the client leaves the queue.
-        wait_ms: u32,
-        /// The client's place. `None` asks for one, and is answered at once by [`Response::Queued`].
-        place: Option<u64>,
-    },
-    /// Asks for how long a key has been unused, which does not count as a use. The answer is an estimate, so the leader does
-    /// not confirm that it leads. Answered by [`Response::IdleTime`]. It needs feature level 9.
-    IdleTime(Bytes),
-    /// Counts a partition's keys. Answered by [`Response::Count`].
-    Count {
-        /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
-        slots: SlotRange,
-    },
-    /// Asks a transaction's primary partition who owns its ID. Answered by [`Response::Owner`]. It needs feature level 9.
-    Owner(TransactionId),
-}
-
 /// The state of a key, from which a reader can tell whether it was written since an earlier read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observed {
@@ -559,7 +422,7 @@ pub enum EventKind {
     Expired,
 }
 
-/// The answer to a [`Query`], or to a [`Call`] other than `Execute`.
+/// The answer to a [`Query`](super::query::Query), or to a [`Call`] other than `Execute`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
     /// The state of the keys, in the order of the request.
@@ -636,7 +499,7 @@ pub enum Response {
         /// The stored data.
         keys: Vec<Observed>,
     },
-    /// The positions of the keys of a [`Query::Wait`] that may have changed. It is empty after a timeout.
+    /// The positions of the keys of a [`Query::Wait`](super::query::Query::Wait) that may have changed. It is empty after a timeout.
     Woken(Vec<u32>),
     /// The number of keys. During a mass expiry it includes some that have expired.
     Count(u64),
@@ -655,13 +518,13 @@ pub enum Response {
     IdleTime(Option<u64>),
     /// Whether bulk work is making progress in the partition.
     Progress(bool),
-    /// A latch on [scopes](super::scope) has lasted since this log position.
+    /// A [reservation](super::reservation) begins, or is intact, at this log position.
     Held(LogIndex),
-    /// The tracker or the latch on scopes has ended, or is unknown.
+    /// The tracker or the reservation has ended, or is unknown.
     Ended,
     /// The owner of a transaction's ID.
     Owner(TransactionId, Ownership),
-    /// Like [`Self::Fetched`], for a read with [`Selector::Moment`](super::fetch::Selector::Moment).
+    /// Like [`Self::Fetched`], for a read with [`Times::Moment`](super::fetch::Times::Moment).
     Timed {
         /// The time from which all times to live are measured.
         moment: Moment,
@@ -671,6 +534,8 @@ pub enum Response {
         keys: Vec<Observed>,
         /// See [`Self::Fetched`].
         excerpts: Vec<Excerpt>,
+        /// The positions of the absent keys that are queues with [unacknowledged deliveries](crate::unacked).
+        emptied: Vec<u32>,
     },
     /// A place in the queue for a lock. Lower places come first, and later leaders honor them too.
     Queued(u64),

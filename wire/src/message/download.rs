@@ -32,7 +32,7 @@ const ATTACHED_BYTES_MAX: usize = 2048;
 const ATTACHED_TOTAL_MAX: usize = 256 << 10;
 const TINY_BYTES_MAX: usize = 16;
 
-/// A request that travels like a [`Query`](super::data::Query).
+/// A request that travels like a [`Query`](super::query::Query).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DownloadRequest {
     /// Any other request, from a client that accepts [`DownloadReply::Detached`] in place of the usual answer.

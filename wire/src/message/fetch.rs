@@ -1,74 +1,74 @@
-//! The reads and latches that precede a commit (docs/internals/partitions.md#latches).
+//! The reads and latches that precede a commit (docs/internals/partitions.md#reservations).
 
-mod codec;
-
-use bytes::Bytes;
-
-use super::data::Wanted;
-use super::rows::Selection;
+use super::data::{KEYS_MAX, Wanted};
+use super::format::{Amount, Fixed, Flag, Many, Maybe, Pair, Plain, request, tagged};
+use super::rows::{SELECTIONS_MAX, Selection};
 use crate::ids::LogIndex;
 
-/// A request about keys of one partition. It travels like a [`Query`](super::data::Query), and may be repeated.
+/// The longest time for which a leader holds a latch for a silent client.
+pub const HOLD_MAX_MS: u32 = 2000;
+
+/// Reads keys of one partition atomically. It needs the right to read, and with a latch also the right to write.
 ///
-/// `Fetch` needs the right to read, `Release` and `Progress` the right to write, and `Take` both.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyRequest {
-    /// Like [`Query::Observe`](super::data::Query::Observe), and also reads rows of collections.
-    Fetch {
-        /// Whether the leader answers without confirming that it still leads. The answer may then be stale, so a commit
-        /// or a second read must validate it.
-        is_peek: bool,
-        /// The keys to read.
-        keys: Vec<Wanted>,
-        /// What to read of them.
-        selections: Vec<Selector>,
-    },
-    /// Waits behind earlier writers of the keys, reserves them, and then reads them like `Fetch`. Other writes wait
-    /// until the holder commits, releases the latch or times out.
-    Take {
-        /// A random number that identifies the latch. Only retries and renewals may repeat it in a partition.
-        latch: u64,
-        /// How long the keys stay reserved.
-        hold: Hold,
-        /// The keys to reserve and read.
-        keys: Vec<Wanted>,
-        /// What to read of them.
-        selections: Vec<Selector>,
-    },
-    /// Ends or cancels a latch without a commit. Answered like an `Observe` of no keys.
-    Release {
-        /// The latch to end.
-        latch: u64,
-        /// Any key of the latch in this partition, for routing.
-        key: Bytes,
-    },
-    /// Asks whether a renewable latch or a large commit is making progress in the partition of this key. Answered by
-    /// [`Response::Progress`](super::data::Response::Progress).
-    Progress(Bytes),
+/// The answer lets the client detect writes between two reads, even of absent keys. It is
+/// [`Response::Observed`](super::data::Response::Observed), `Fetched` if a key holds a collection, or `TooLarge`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Fetch {
+    /// The keys to read.
+    pub keys: Vec<Wanted>,
+    /// What else to read of them.
+    pub selections: Vec<Selector>,
+    /// Whether the answer is [`Response::Items`](super::data::Response::Items). The other options are then ignored.
+    pub is_plain: bool,
+    /// Whether the leader answers without confirming that it still leads. The answer may then be stale, so a commit or a
+    /// second read must validate it.
+    pub is_peek: bool,
+    /// Whether the read only looks at its keys, so that a cache does not count it as a use.
+    pub is_look: bool,
+    /// Whether the leader reserves the keys, because the client will ask whether they have changed since.
+    pub reserves: bool,
+    /// How the answer gives deadlines.
+    pub times: Times,
+    /// Makes the read wait behind earlier writers of the keys. Later ones then wait until the holder commits, releases the
+    /// latch or times out. The number is random, and only retries and renewals may repeat it in a partition.
+    pub latch: Option<(u64, Hold)>,
 }
 
-impl KeyRequest {
-    /// Whether the answer may be stale.
-    pub const fn is_peek(&self) -> bool {
-        matches!(self, Self::Fetch { is_peek: true, .. } | Self::Release { .. } | Self::Progress(_))
+impl Fetch {
+    /// A linearizable read without options.
+    pub fn of(keys: Vec<Wanted>) -> Self {
+        Self { keys, ..Self::default() }
     }
 
-    /// The keys that the request names.
-    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        let (keys, key) = match self {
-            Self::Fetch { keys, .. } | Self::Take { keys, .. } => (&keys[..], None),
-            Self::Release { key, .. } | Self::Progress(key) => (&[][..], Some(key)),
-        };
-        keys.iter().map(|wanted| &wanted.key).chain(key)
+    /// A read that [is plain](Self::is_plain).
+    pub fn plain(keys: Vec<Wanted>) -> Self {
+        Self { is_plain: true, ..Self::of(keys) }
     }
+
+    /// A read that [is a peek](Self::is_peek).
+    pub fn peek(keys: Vec<Wanted>) -> Self {
+        Self { is_peek: true, ..Self::of(keys) }
+    }
+}
+
+/// How the answer to a read gives deadlines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Times {
+    /// As times to live.
+    #[default]
+    Remaining,
+    /// Also with their [dates](super::data::Item::date).
+    Dates,
+    /// Like [`Self::Dates`], in a [`Response::Timed`](super::data::Response::Timed). It needs feature level 10.
+    Moment,
 }
 
 /// How long a latch lasts after it is granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hold {
-    /// This long, up to [`HOLD_MAX_MS`](super::latch::HOLD_MAX_MS).
+    /// This long, up to [`HOLD_MAX_MS`].
     Millis(u32),
-    /// Each further such `Take` renews the latch, and adds its keys without waiting.
+    /// Each further such read renews the latch, and adds its keys without waiting.
     Renewable,
 }
 
@@ -81,29 +81,17 @@ pub enum Selector {
     Parts(u32),
     /// One version of a collection.
     Pin(u32, Pinning),
-    /// The read only looks at its keys, so a cache does not count it as a use.
-    Look,
-    /// Like [`Self::Look`], for a client that will ask whether the keys have changed since. It needs feature level 10.
-    Watch,
-    /// As the last selector, the [dates](super::data::Item::date) of all keys.
-    Dates,
-    /// Like [`Self::Dates`], and asks for a [`Response::Timed`](super::data::Response::Timed). It needs feature level 10.
-    Moment,
     /// The read continues one that found the hash at this time, so fields that are due only later need not be removed for it.
     /// It needs feature level 10.
     DueAt(u32, u64),
 }
 
 impl Selector {
-    /// The position of the key, unless the selector applies to all.
-    pub const fn key(&self) -> Option<u32> {
-        match self {
-            Self::Rows(Selection { key, .. })
-            | Self::Parts(key)
-            | Self::Pin(key, _)
-            | Self::DueAt(key, _) => Some(*key),
-            Self::Look | Self::Watch | Self::Dates | Self::Moment => None,
-        }
+    /// The position of the key.
+    pub const fn key(&self) -> u32 {
+        let (Self::Rows(Selection { key, .. }) | Self::Parts(key) | Self::Pin(key, _) | Self::DueAt(key, _)) =
+            self;
+        *key
     }
 
     /// The same for a request that has the key at another position.
@@ -111,13 +99,9 @@ impl Selector {
     #[inline]
     pub fn at(&self, position: u32) -> Self {
         let mut moved = self.clone();
-        if let Self::Rows(Selection { key, .. })
-        | Self::Parts(key)
-        | Self::Pin(key, _)
-        | Self::DueAt(key, _) = &mut moved
-        {
-            *key = position;
-        }
+        let (Self::Rows(Selection { key, .. }) | Self::Parts(key) | Self::Pin(key, _) | Self::DueAt(key, _)) =
+            &mut moved;
+        *key = position;
         moved
     }
 
@@ -135,3 +119,23 @@ pub enum Pinning {
     /// Reads the version that the entry at this index has written if the leader has kept it, and else the current one.
     AsOf(LogIndex),
 }
+
+request!(Fetch {
+    keys: Many::of(KEYS_MAX, 1, Plain);
+    1 => selections: Many::of(SELECTIONS_MAX, 2, Plain),
+    2 => is_plain: Flag,
+    3 => is_peek: Flag,
+    4 => is_look: Flag,
+    5 => reserves: Flag,
+    6 => times: Plain,
+    7 => latch: Maybe(Pair(Fixed, Plain)),
+});
+tagged!(Times { 1 => Remaining, 2 => Dates, 3 => Moment });
+tagged!(Hold { 1 => Millis(millis: Amount), 2 => Renewable });
+tagged!(Selector {
+    1 => Rows(selection: Plain),
+    2 => Parts(key: Amount),
+    3 => Pin(key: Amount, pinning: Plain),
+    4 => DueAt(key: Amount, time: Amount),
+});
+tagged!(Pinning { 1 => Keep, 2 => AsOf(index: Plain) });

@@ -489,6 +489,57 @@ macro_rules! extensible {
 }
 pub(crate) use extensible;
 
+/// Implements `Encode` and `Decode` for a request to which later releases may add options. The required fields come first.
+/// Each option that differs from its default follows as a tag byte and the value, and a zero byte ends the request. The
+/// decoder refuses an option that it does not know, since ignoring it could give a wrong result.
+macro_rules! request {
+    ($name:ident {
+        $($required:ident: $required_format:expr),* ;
+        $($tag:literal => $option:ident: $format:expr),+ $(,)?
+    } $(without $local:ident)?) => {
+        impl $crate::codec::Encode for $name {
+            fn encode<B: bytes::BufMut>(&self, out: &mut B) {
+                use $crate::message::format::{Format as _, is_default};
+                $($required_format.put(&self.$required, out);)*
+                $(if !is_default(&self.$option) {
+                    out.put_u8($tag);
+                    $format.put(&self.$option, out);
+                })+
+                out.put_u8(0);
+            }
+            fn encoded_len(&self) -> usize {
+                use $crate::message::format::{Format as _, is_default};
+                1 $(+ $required_format.len(&self.$required))*
+                    $(+ if is_default(&self.$option) { 0 } else { 1 + $format.len(&self.$option) })+
+            }
+        }
+
+        impl $crate::codec::Decode for $name {
+            fn decode(reader: &mut $crate::codec::Reader<'_>) -> Result<Self, $crate::codec::DecodeError> {
+                use $crate::message::format::Format as _;
+                let name = stringify!($name);
+                let mut value = Self {
+                    $($required: $required_format.get(reader, name)?,)*
+                    $($option: Default::default(),)+
+                    $($local: Default::default(),)?
+                };
+                loop {
+                    match reader.u8(name)? {
+                        0 => return Ok(value),
+                        $($tag => value.$option = $format.get(reader, name)?,)+
+                        tag => return Err($crate::codec::DecodeError::UnknownOption(name, tag)),
+                    }
+                }
+            }
+        }
+    };
+}
+pub(crate) use request;
+
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// Implements `Encode` and `Decode` for an enum. The encoding is a tag byte, then the variant's fields in the listed
 /// order.
 ///

@@ -58,7 +58,7 @@ pub struct Forwarded {
     pub payload: Bytes,
 }
 
-/// An origin's request. It travels like a [`Query`](super::data::Query), and needs all rights.
+/// An origin's request. It travels like a [`Query`](super::query::Query), and needs all rights.
 ///
 /// It is encoded behind the byte 56. An inquiry does not need feature level 5. The answer is one of the outcomes `Executed`,
 /// `NeverApplies`, `SessionExpired`, `Held` and `Abandoned`. `Executed` holds two zero bytes and the reply in place of a

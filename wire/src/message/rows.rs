@@ -167,6 +167,9 @@ pub struct RowState {
 pub enum Base {
     /// No rows. Whatever the key held is replaced.
     Empty,
+    /// Like [`Self::Empty`], after the key has been deleted. Its [unacknowledged deliveries](crate::unacked) go. This needs
+    /// feature level 10.
+    Deleted,
     /// The key's own rows, or none if it holds no collection of the edit's type.
     Own,
     /// The rows that this other key of the same slot had before the transaction. The transaction must delete or replace
@@ -178,10 +181,15 @@ pub enum Base {
 }
 
 impl Base {
+    /// Whether there are no rows.
+    pub const fn is_empty(&self) -> bool {
+        matches!(self, Self::Empty | Self::Deleted)
+    }
+
     /// The other key whose rows these are, if any.
     pub const fn source(&self) -> Option<&Bytes> {
         match self {
-            Self::Empty | Self::Own => None,
+            Self::Empty | Self::Deleted | Self::Own => None,
             Self::Moved(source) | Self::Adopted(source) => Some(source),
         }
     }
@@ -243,12 +251,8 @@ pub enum Select {
         /// The value to find.
         value: Bytes,
     },
-    /// No rows. See [`Selection::DATES`].
-    Dates,
     /// All rows of a hash, without the values of its fields. Yields [`Found::Fields`]. This needs feature level 9.
     Fields,
-    /// No rows. It encodes the [selectors](super::fetch::Selector) `Moment`, `DueAt` and `Watch`.
-    Time(Option<u64>),
 }
 
 /// A [`Select`] for one of the keys of a read. It is ignored unless that key holds a collection.
@@ -260,11 +264,6 @@ pub struct Selection {
     pub select: Select,
     /// The most rows to read ahead.
     pub ahead: u32,
-}
-
-impl Selection {
-    /// As a read's last selection, asks for the [dates](super::data::Item::date) of all its keys, of any type.
-    pub const DATES: Self = Self { key: 0, select: Select::Dates, ahead: 0 };
 }
 
 /// A fact about a collection's rows.
@@ -357,7 +356,7 @@ const HEAD: Marked<Head> = Marked(&[
 tagged!(Type { 1 => Hash, 2 => List, 3 => Set, 4 => SortedSet, 5 => Stream });
 tagged!(Index { 1 => Names, 2 => Order, 3 => Deadlines });
 tagged!(End { 1 => Front, 2 => Back });
-tagged!(Base { 1 => Empty, 2 => Own, 3 => Moved(key: Blob(KEY_LIMIT)), 4 => Adopted(key: Blob(KEY_LIMIT)) });
+tagged!(Base { 1 => Empty, 2 => Own, 3 => Moved(key: Blob(KEY_LIMIT)), 4 => Adopted(key: Blob(KEY_LIMIT)), 5 => Deleted });
 
 tagged!(Select {
     1 => Row { index: Plain, subkey: SUBKEY },
@@ -365,9 +364,7 @@ tagged!(Select {
     3 => Range { index: Plain, from: Plain, skip: Amount, count: Amount },
     4 => Preview,
     5 => Search { from: Plain, skip: Amount, value: SEARCHED },
-    6 => Dates,
     7 => Fields,
-    8 => Time(time: Maybe(Amount)),
 });
 
 tagged!(Found {

@@ -13,7 +13,8 @@ use super::broadcast::{Entry, EntryKind};
 use super::client::{
     BorrowedChange, BorrowedExpect, BorrowedWrite, Command, Expect, Request, RequestBody, Write, WriteRequest,
 };
-use super::data::{Call, Decision, Query};
+use super::data::{Call, Decision};
+use super::query::Query;
 use super::{ClientMessage, PeerMessage, ReplyMessage, ServerMessage};
 use crate::codec::{Decode, DecodeError, Encode, decode_whole, encode_whole};
 use crate::rope::{Rope, SHARED_MIN};

@@ -37,7 +37,7 @@ pub struct Prefixes {
     pub list: Vec<Bytes>,
 }
 
-/// A request to a partition's trackers. It travels like a [`Query`](super::data::Query).
+/// A request to a partition's trackers. It travels like a [`Query`](super::query::Query).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrackRequest {
     /// What to do.

@@ -93,12 +93,7 @@ impl Draft {
             Select::Search { from, skip, value } => parts(from, skip, 1)
                 .map(|(skip, _)| Select::Search { from, skip, value: value.clone() })
                 .collect(),
-            Select::Row { .. }
-            | Select::Rank { .. }
-            | Select::Preview
-            | Select::Dates
-            | Select::Time(_)
-            | Select::Fields => {
+            Select::Row { .. } | Select::Rank { .. } | Select::Preview | Select::Fields => {
                 vec![select]
             }
         }

@@ -175,7 +175,7 @@ impl Stored {
                 Some(Select::Range { index, from: End::Front, skip: start, count: end - start })
             }
             Select::Fields => self.fields.is_none().then_some(Select::Fields),
-            Select::Preview | Select::Search { .. } | Select::Dates | Select::Time(_) => None,
+            Select::Preview | Select::Search { .. } => None,
         }
     }
 

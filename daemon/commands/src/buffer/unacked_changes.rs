@@ -1,13 +1,13 @@
 //! What a write buffer's writes mean for the unacknowledged deliveries of their keys
-//! (daemon/resp/src/execution/optimistic/unacked.rs).
+//! (daemon/store/src/keyspace/deliveries.rs).
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use haystack_wire::database::UNACKED_PREFIX;
 use haystack_wire::internal::unacked_queue;
-use haystack_wire::message::data::{Action, Expiry};
-use haystack_wire::message::rows::Type;
+use haystack_wire::message::data::{Action, Expiry, Op};
+use haystack_wire::message::rows::{Base, Type};
 
 use super::{Write, WriteBuffer};
 
@@ -84,6 +84,28 @@ impl WriteBuffer {
             self.written_bytes += size_of::<Write>() + key.len();
             journal.push((key.clone(), Write::Delete));
         }
+    }
+
+    /// Makes the net changes tell which keys a command has deleted, as opposed to taking their last element. An absent key is
+    /// deleted only if it `is_emptied`, so that deleting other absent keys stays a read.
+    pub fn mark_deletions(&self, ops: &mut Vec<Op>, is_emptied: impl Fn(&Bytes) -> bool) {
+        let Some(changes) = &self.unacked_changes else { return };
+        let is_deleted = |key: &Bytes| changes.get(key) == Some(&UnackedChange::Delete);
+        for Op { key, action } in ops.iter_mut() {
+            match action {
+                Action::Delete => match changes.get(key) {
+                    Some(UnackedChange::Delete) => {}
+                    Some(UnackedChange::Expire(expiry)) => *action = Action::Emptied(*expiry),
+                    None => *action = Action::Emptied(Expiry::Keep),
+                },
+                Action::Edit(edit) if edit.base == Base::Empty && is_deleted(key) => {
+                    edit.base = Base::Deleted
+                }
+                _ => {}
+            }
+        }
+        let absent = changes.keys().filter(|key| is_emptied(key) && is_deleted(key) && !self.is_written(key));
+        ops.extend(absent.map(|key| Op { key: key.clone(), action: Action::Delete }));
     }
 
     /// The keys whose deliveries, if they have any, the commit must change too.

@@ -545,12 +545,32 @@ mutations! {
         StageIgnoresScope,
         /// A leader grants a scope before the entries in its log are applied.
         ScopeUndrained,
-        /// A leader confirms a latch on scopes that it does not have.
+        /// A leader confirms reservations that it does not have.
         ScopeUnchecked,
         /// An optimistic transaction lists keys outside the scopes of its latch.
         ListingOutsideScope,
         /// `KEYS` and `DBSIZE` combine pages that show different states.
         ListingSpansWrites,
+        /// A plain PUT breaks no reservation.
+        PutKeepsReservation,
+        /// A transaction, a blind write or a large commit sets a key without breaking its reservations.
+        CommitKeepsReservation,
+        /// Such a write, an expiry or an eviction removes a key without breaking its reservations.
+        RemovalKeepsReservation,
+        /// A flush breaks no reservation.
+        FlushKeepsReservation,
+        /// A reserved scope counts as intact although a transaction has locked one of its keys.
+        LockKeepsReservation,
+        /// A leader appends a commit although an unapplied entry breaks its reservations.
+        GuardIgnoresUnapplied,
+        /// A gateway flushes its partitions without a latch.
+        FlushUnlatched,
+        /// A leader appends a flush whose latch it does not have.
+        FlushIgnoresLostLatch,
+        /// A leader serves reads while only some partitions are flushed.
+        FlushAdmitsReaders,
+        /// Deleting a queue leaves its unacknowledged deliveries.
+        DeliveriesOutliveQueue,
         /// A flush also hides keys that are written after it.
         FlushHidesLaterWrites,
         /// A repeated flush is applied again.

@@ -239,8 +239,11 @@ impl Blocked {
         match store.and_then(|store| evaluate(store, target, at, time, cx.clock, reply_to, fetches)) {
             Ok(outcome) => {
                 if let Machine::Data(store) = &mut cx.replica.machine {
-                    if let Target::Fetch(keys, selections) = target {
-                        store.pin(keys, selections, time);
+                    if let Target::Fetch(fetch) = target {
+                        store.pin(&fetch.keys, &fetch.selections, time);
+                        if fetch.reserves {
+                            store.reserve_keys(&fetch.keys);
+                        }
                     }
                     if store.rows().tracks_reads() {
                         note_found(store.rows_mut(), target, &outcome);

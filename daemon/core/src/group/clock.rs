@@ -8,8 +8,9 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::LogIndex;
+use haystack_wire::level::Feature;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
-use haystack_wire::message::data::{Call, Date, Moment, stamp};
+use haystack_wire::message::data::{Call, Date, Moment, stamp_with};
 
 use super::replica::Replica;
 use crate::broadcast::ProposeError;
@@ -140,11 +141,22 @@ impl Clock {
         replica: &mut Replica,
         command: &[u8],
     ) -> Result<LogIndex, ProposeError> {
+        self.propose_stamped_with(now, replica, command, true)
+    }
+
+    /// Like [`Self::propose_stamped`]. Unless the entry `may_pass_on` its changes, it leaves unacknowledged deliveries alone.
+    pub(super) fn propose_stamped_with(
+        &mut self,
+        now: Instant,
+        replica: &mut Replica,
+        command: &[u8],
+        may_pass_on: bool,
+    ) -> Result<LogIndex, ProposeError> {
         if !replica.is_settled() {
             return Err(ProposeError::NotLeader);
         }
         self.log_origin(now, replica)?;
-        self.append(now, replica, command)
+        self.append(now, replica, command, may_pass_on && replica.level.has(Feature::LinkedDeliveries))
     }
 
     fn append(
@@ -152,10 +164,12 @@ impl Clock {
         now: Instant,
         replica: &mut Replica,
         command: &[u8],
+        passes_on: bool,
     ) -> Result<LogIndex, ProposeError> {
         let time = self.time(now, replica);
-        let index =
-            replica.broadcast.propose(Entry { kind: EntryKind::Command, body: stamp(time, command) })?;
+        let index = replica
+            .broadcast
+            .propose(Entry { kind: EntryKind::Command, body: stamp_with(time, command, passes_on) })?;
         self.stamped = time;
         self.sightings.note_own(time, now);
         self.next_tick = now + TICK_PERIOD;

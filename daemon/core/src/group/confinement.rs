@@ -15,11 +15,11 @@ use haystack_wire::keys::Rights;
 use haystack_wire::message::client::{
     BorrowedWrite, Command, KEY_LIMIT, Outcome, Refusal, Request, RequestBody,
 };
-use haystack_wire::message::data::{Action, Call, Change, Kind, Op, Pattern, Query, Response};
+use haystack_wire::message::data::{Action, Call, Change, Kind, Op, Pattern, Response};
 use haystack_wire::message::download::DownloadRequest;
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::envelope::Envelope;
 use haystack_wire::message::large::{LargeCall, Piece, Step, Target};
-use haystack_wire::message::latch::Envelope;
+use haystack_wire::message::query::Query;
 
 use super::rights::is_permitted;
 
@@ -65,7 +65,6 @@ impl Check<'_> {
         match Kind::of(bytes) {
             Kind::Command => self.command(bytes)?,
             Kind::Call => self.call(Envelope::open(bytes).as_ref().map_or(bytes, |it| &it.call))?,
-            Kind::Query if KeyRequest::matches(bytes) => self.keys(decode::<KeyRequest>(bytes)?.keys())?,
             Kind::Query if DownloadRequest::matches(bytes) => match decode(bytes)? {
                 DownloadRequest::Wrapped(RequestBody::Command(inner)) if DownloadRequest::matches(&inner) => {
                     return Err(Refusal::Malformed);
@@ -76,7 +75,7 @@ impl Check<'_> {
             },
             // What is no `Query` belongs to backups, or to the Redis gateway.
             Kind::Query => {
-                return decode(bytes).map_or_else(|_| needs_all_keys(), |query| self.query(&query));
+                return Query::of(bytes).map_or_else(|_| needs_all_keys(), |query| self.query(&query));
             }
         }
         Ok(None)
@@ -139,6 +138,7 @@ impl Check<'_> {
             | Action::Inspect
             | Action::Put { .. }
             | Action::Delete
+            | Action::Emptied(_)
             | Action::Increment(_)
             | Action::Expire(_)
             | Action::Touch(_) => Ok(()),
@@ -181,24 +181,24 @@ impl Check<'_> {
 
     fn query(self, query: &Query) -> Result<Option<Database>, Refusal> {
         match query {
-            Query::Read { keys } | Query::Observe { keys } => self.keys(keys.iter().map(|it| &it.key))?,
-            Query::Wait { keys, .. } => self.keys(keys.iter().map(|it| &it.key))?,
-            Query::AwaitRelease { key, .. } | Query::AwaitTurn { key, .. } | Query::IdleTime(key) => {
-                self.key(key)?
-            }
-            Query::List { prefix, .. }
-            | Query::ListTyped { prefix, .. }
-            | Query::ListFlushable { prefix, .. } => {
-                return Ok(Some(self.0.check(prefix)?));
-            }
-            Query::Watch { pattern, .. }
-            | Query::ChangesTyped { pattern, .. }
-            | Query::WatchWhole { pattern, .. } => match pattern {
+            Query::Fetch(_)
+            | Query::Wait { .. }
+            | Query::Release { .. }
+            | Query::Progress(_)
+            | Query::AwaitRelease { .. }
+            | Query::AwaitTurn { .. }
+            | Query::IdleTime(_) => self.keys(query.keys())?,
+            Query::List(list) => return Ok(Some(self.0.check(&list.prefix)?)),
+            Query::Watch(watch) => match &watch.pattern {
                 Pattern::Key(key) => self.key(key)?,
                 Pattern::Prefix(prefix) => return Ok(Some(self.0.check(prefix)?)),
                 Pattern::Feed(_) => return needs_all_keys(),
             },
-            Query::Count { .. } | Query::Census { .. } | Query::Owner(_) => return needs_all_keys(),
+            Query::Count { .. }
+            | Query::Census { .. }
+            | Query::Owner(_)
+            | Query::Reserve(_)
+            | Query::Check(_) => return needs_all_keys(),
         }
         Ok(None)
     }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Call, DueFields, EXPIRED_FIELDS_MAX, Wanted};
-use haystack_wire::message::fetch::{Pinning, Selector};
+use haystack_wire::message::fetch::{Fetch, Pinning, Selector};
 use haystack_wire::message::rows::{Select, Selection};
 
 use super::clock::Clock;
@@ -127,7 +127,7 @@ struct Shown<'a> {
 /// others not for a while.
 fn watched(target: &Target) -> &[Wanted] {
     match target {
-        Target::Fetch(keys, selectors) if selectors.contains(&Selector::Watch) => keys,
+        Target::Fetch(fetch) if fetch.reserves => &fetch.keys,
         _ => &[],
     }
 }
@@ -136,8 +136,8 @@ fn watched(target: &Target) -> &[Wanted] {
 #[cold]
 pub(super) fn awaited(store: &Store, target: &Target, time: u64) -> Vec<DueFields> {
     let mut shown = BTreeMap::<u32, Shown<'_>>::new();
-    if let Target::Fetch(keys, selectors) = target {
-        for (at, selector) in selectors.iter().filter_map(|it| Some((it.key()?, it))) {
+    if let Target::Fetch(Fetch { keys, selections, .. }) = target {
+        for (at, selector) in selections.iter().map(|it| (it.key(), it)) {
             let shown = shown.entry(at).or_default();
             match selector {
                 Selector::Rows(Selection { select: Select::Row { subkey, .. }, .. }) => {
@@ -158,11 +158,7 @@ pub(super) fn awaited(store: &Store, target: &Target, time: u64) -> Vec<DueField
                         keys.get(at as usize).is_some_and(|it| store.is_pinned(&it.key, *index));
                 }
                 Selector::DueAt(_, time) => shown.due_at = Some(*time),
-                Selector::Parts(_)
-                | Selector::Look
-                | Selector::Watch
-                | Selector::Dates
-                | Selector::Moment => {}
+                Selector::Parts(_) => {}
             }
         }
     }

@@ -13,9 +13,7 @@ use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
 use haystack_wire::message::data::{Kind, Response};
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck, ReadVote};
-use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::roles::Suitability;
-use haystack_wire::message::scope::ScopeRequest;
 use haystack_wire::message::{PeerMessage, SnapshotId};
 use haystack_wire::sorted::SortedMap;
 use haystack_wire::time::earliest;
@@ -123,13 +121,7 @@ impl Group {
                 if BackupRequest::matches(query) {
                     return self.on_backup(now, reply_to, id, query, sink);
                 }
-                if KeyRequest::matches(query) {
-                    return self.requests.on_key_request(cx, reply_to, id, query, self.large.is_active(now));
-                }
-                if ScopeRequest::matches(query) {
-                    return self.requests.on_scope_request(cx, reply_to, id, query);
-                }
-                self.requests.on_query(cx, reply_to, id, query)
+                self.requests.on_query(cx, reply_to, id, query, || self.large.is_active(now))
             }
             RequestBody::Command(command) if large_call(command).is_some() => {
                 self.large.on_call(cx, &mut self.requests, reply_to, id, command)

@@ -20,8 +20,8 @@ use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::backup::{BackupRequest, Step};
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Call, TransactionId};
+use haystack_wire::message::envelope::Envelope;
 use haystack_wire::message::large::{FIRST_PLAIN_PART, LargeCall, LargeReply, OPEN_TIMEOUT_MS, Share};
-use haystack_wire::message::latch::Envelope;
 
 use super::context::Context;
 use super::replica::Replica;

@@ -1,4 +1,4 @@
-//! A leader's queue of the writers that hold or wait for keys (docs/internals/partitions.md#latches).
+//! A leader's queue of the writers that hold or wait for keys (docs/internals/partitions.md#reservations).
 //!
 //! The queue only delays requests, and safety depends on it only for [scopes]. A request gets all its keys and scopes in
 //! a partition at once, and waits only for holders and earlier arrivals. Waiting therefore cannot deadlock while clients
@@ -18,7 +18,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::{Outcome, Request, RequestBody};
 use haystack_wire::message::data::{self, Response, TransactionId, Wanted};
-use haystack_wire::message::fetch::Hold;
+use haystack_wire::message::fetch::{Fetch, Hold};
 use haystack_wire::message::flush::covers;
 
 use super::blocked::{Blocked, Turn};
@@ -75,7 +75,7 @@ pub(super) fn resubmit(cx: &mut Context<'_>, reply_to: ReplyTo, id: u64, command
 }
 
 /// The answer to a request about a latch on scopes, which has lasted since this log index or has ended.
-pub(super) fn scope_reply(granted_at: Option<LogIndex>) -> Outcome {
+fn scope_reply(granted_at: Option<LogIndex>) -> Outcome {
     granted_at.map_or(Response::Ended, Response::Held).into()
 }
 
@@ -130,6 +130,29 @@ impl Latches {
     /// The log index since which a latch has held its scopes.
     pub(super) fn granted_at(&self, latch: u64) -> Option<LogIndex> {
         self.place(WriterId::Latch(latch))?.granted_at
+    }
+
+    /// Whether a latch has held its scopes ever since this index. If so, it `excludes_readers` from now on.
+    pub(super) fn check(&mut self, latch: u64, since: LogIndex, excludes_readers: bool) -> bool {
+        let has_lasted = self.granted_at(latch) == Some(since);
+        if has_lasted && excludes_readers {
+            self.reservations.scopes.exclude_readers(self.ranks[&WriterId::Latch(latch)]);
+        }
+        has_lasted
+    }
+
+    /// Whether a latch keeps this read out.
+    pub(super) fn excludes(&self, target: &Target) -> bool {
+        self.reservations.scopes.excluding_readers().any(|scopes| match target {
+            // The holder lists the keys that it cannot flush in one entry.
+            Target::Page { list: Some(list), .. } if list.omits_locks => false,
+            Target::Page { list, .. } => {
+                let prefix = list.as_ref().map_or(&[][..], |list| &list.prefix);
+                covers(scopes, prefix) || scopes.iter().any(|scope| scope.stored_prefix().starts_with(prefix))
+            }
+            Target::Count(..) | Target::Census(..) => true,
+            _ => target.keys().any(|key| covers(scopes, key)),
+        })
     }
 
     /// Whether a request that arrived at `received` must leave a key to another request. A commit has the rank of its
@@ -263,7 +286,7 @@ impl Latches {
         }
     }
 
-    /// Whether a `Take` may still reserve these keys. A latch is granted once, for the keys that it first named.
+    /// Whether a latch may still reserve these keys. A latch is granted once, for the keys that it first named.
     pub(super) fn may_take(&self, latch: u64, keys: &[Wanted]) -> bool {
         let is_pending = |place: &Place| {
             !matches!(place.state, State::Granted { .. })
@@ -273,10 +296,10 @@ impl Latches {
             && self.place(WriterId::Latch(latch)).is_none_or(is_pending)
     }
 
-    /// Queues a `Take`. Its read round runs while it waits, so that handing a latch over costs no round trip.
+    /// Queues a read with a latch. Its read round runs while it waits, so that handing a latch over costs no round trip.
     pub(super) fn take(&mut self, cx: &mut Context<'_>, reads: &mut Reads, latch: u64, attempt: Attempt) {
         mutate!(cx.replica, RetryLosesPlace => self.remove(cx, WriterId::Latch(latch)));
-        let (Work::Take { keys, .. }, Some(store)) = (&attempt.work, cx.replica.store()) else {
+        let (Work::Take(Fetch { keys, .. }), Some(store)) = (&attempt.work, cx.replica.store()) else {
             return attempt.refuse(cx);
         };
         let writer = Writer::of_keys(WriterId::Latch(latch), keys.iter().map(|wanted| wanted.key.clone()));
@@ -322,7 +345,7 @@ impl Latches {
         self.places.values().any(|place| place.renewable_until.is_some() && !place.is_overdue)
     }
 
-    /// Notes that the read round of a `Take` has confirmed this leader.
+    /// Notes that the read round of a latch has confirmed this leader.
     pub(super) fn confirm(&mut self, latch: u64) {
         if let Some(place) =
             self.ranks.get(&WriterId::Latch(latch)).and_then(|rank| self.places.get_mut(rank))
@@ -332,7 +355,7 @@ impl Latches {
         }
     }
 
-    /// Ends a latch, even if its `Take` is still waiting or has not arrived yet.
+    /// Ends a latch, even if its request is still waiting or has not arrived yet.
     pub(super) fn end_latch(&mut self, cx: &mut Context<'_>, latch: u64) {
         self.remove(cx, WriterId::Latch(latch));
         self.ended.insert(cx.now, WriterId::Latch(latch));
@@ -375,6 +398,7 @@ impl Latches {
         for (rank, place) in &mut self.places {
             if place.become_overdue(cx.now) {
                 self.reservations.remove_added(*rank);
+                self.reservations.scopes.admit_readers(*rank);
             }
         }
         let is_needed = |rank: Rank| {
@@ -491,10 +515,10 @@ impl Latches {
                     place.state = State::Waiting;
                 } else if let Some(Attempt { reply_to, id, work }) = place.attempt.take() {
                     store.stats_mut().turns_granted += 1;
-                    if let Work::Take { keys, selections, hold } = work {
+                    if let Work::Take(fetch @ Fetch { latch: Some((_, hold)), .. }) = work {
                         place.grant(cx.now, hold);
                         let time = cx.clock.time(cx.now, cx.replica);
-                        let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
+                        let read = Read { reply_to, id, target: Target::Fetch(fetch) };
                         blocked.serve_read(cx, waiting, read, time, Turn::Holder);
                     } else {
                         place.grant(cx.now, Hold::Renewable);

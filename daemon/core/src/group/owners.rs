@@ -20,9 +20,10 @@ use haystack_wire::grant::Denial;
 use haystack_wire::ids::{SessionId, Slot};
 use haystack_wire::message::access::{Ownership, Principal};
 use haystack_wire::message::client::{BorrowedWrite, Command, Refusal};
-use haystack_wire::message::data::{Call, Kind, Query, TransactionId};
+use haystack_wire::message::data::{Call, Kind, TransactionId};
+use haystack_wire::message::envelope::Envelope;
 use haystack_wire::message::large::{LARGE_SEQ, LargeCall};
-use haystack_wire::message::latch::Envelope;
+use haystack_wire::message::query::Query;
 
 use super::Out;
 use super::context::Context;

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use haystack_wire::ids::LogIndex;
+use haystack_wire::message::fetch::Fetch;
 
 use super::reads::{Read, Target};
 use super::replica::Replica;
@@ -57,7 +58,7 @@ fn read_lookups<'a>(
     reads.filter_map(|read| match &read.target {
         Target::Get(key) => Some(replica.store()?.keys().read_lookup(key)),
         // A read of several keys prefetches them when it is answered.
-        Target::Items(keys) | Target::Fetch(keys, _) if keys.len() == 1 => {
+        Target::Items(keys) | Target::Fetch(Fetch { keys, .. }) if keys.len() == 1 => {
             Some(replica.store()?.keys().read_lookup(&keys[0].key))
         }
         _ => None,

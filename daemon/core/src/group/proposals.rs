@@ -26,7 +26,7 @@ pub(super) struct Proposal {
     pub(super) is_merged: bool,
     pub(super) is_immediate: bool,
     pub(super) is_draining: bool,
-    pub(super) checks_unacked: bool,
+    pub(super) no_unacked: Option<u64>,
 }
 
 #[derive(Debug)]

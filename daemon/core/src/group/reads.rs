@@ -20,7 +20,8 @@ use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::Wanted;
-use haystack_wire::message::fetch::Selector;
+use haystack_wire::message::fetch::{Fetch, Selector};
+use haystack_wire::message::reservation::Check;
 
 use super::ReplyTo;
 use crate::store::PAGE_LIMIT;
@@ -55,15 +56,15 @@ pub(super) enum Target {
     Items(Vec<Wanted>),
     /// Several keys. For each absent key, the result also gives a log position since which the key has not been set.
     /// For each collection, it gives the summary and the selected rows.
-    Fetch(Vec<Wanted>, Vec<Selector>),
+    Fetch(Fetch),
     /// Nothing: a backup only needs to know that this replica still leads.
     Leadership,
     /// Nothing: a `Wait` or a tracker's poll has timed out. A deposed leader must not answer it, or the client would keep waiting there.
     WaitTimeout,
-    /// Nothing: the `Take` of this latch waits elsewhere, and only needs the confirmation. This read gets no reply.
+    /// Nothing: the request for this latch waits elsewhere, and only needs the confirmation. This read gets no reply.
     Latch(u64),
-    /// Whether this latch has held its scopes ever since this log index.
-    Scopes(u64, LogIndex),
+    /// Whether reservations are intact.
+    Check(Box<Check>),
     /// The number of keys, once the locks taken below the index are released. The read's round sets the index.
     Count(SlotRange, LogIndex),
     /// Like [`Self::Count`], for each database. The group must own the slot.
@@ -88,6 +89,7 @@ pub(super) struct ListOptions {
     pub(super) values: bool,
     pub(super) is_typed: bool,
     pub(super) omits_locks: bool,
+    pub(super) is_of_emptied: bool,
 }
 
 impl Target {
@@ -95,7 +97,7 @@ impl Target {
     pub(super) fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let (key, keys) = match self {
             Self::Get(key) => (Some(key), &[][..]),
-            Self::Items(keys) | Self::Fetch(keys, _) => (None, &keys[..]),
+            Self::Items(keys) | Self::Fetch(Fetch { keys, .. }) => (None, &keys[..]),
             _ => (None, &[][..]),
         };
         key.into_iter().chain(keys.iter().map(|wanted| &wanted.key))
@@ -104,10 +106,14 @@ impl Target {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Get(key) => key.len(),
-            Self::Leadership | Self::WaitTimeout | Self::Latch(_) | Self::Scopes(..) => 0,
+            Self::Leadership | Self::WaitTimeout | Self::Latch(_) => 0,
+            Self::Check(check) => {
+                let scopes = check.scopes.iter().map(|it| size_of_val(it) + it.scope.prefix.len());
+                check.keys.iter().map(|it| size_of_val(it) + it.0.len()).chain(scopes).sum()
+            }
             Self::Count(..) | Self::Census(..) => COUNT_BYTES,
             Self::Items(keys) => key_bytes(keys),
-            Self::Fetch(keys, selections) => key_bytes(keys) + selection_bytes(selections),
+            Self::Fetch(Fetch { keys, selections, .. }) => key_bytes(keys) + selection_bytes(selections),
             Self::Page { after, limit, list, .. } => {
                 let prefix = list.as_ref().map_or(0, |list| list.prefix.len());
                 prefix + after.as_ref().map_or(0, Bytes::len) + PAGE_LIMIT.min(*limit as usize)

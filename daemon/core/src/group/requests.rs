@@ -2,7 +2,7 @@
 
 mod fields;
 mod mutations;
-mod scopes;
+mod reservations;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,15 +11,16 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, SessionId};
-use haystack_wire::key_filter::KeyFilter;
+use haystack_wire::level::Feature;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{
     BorrowedChange, BorrowedWrite, Command, Decline, Outcome, Refusal, RequestBody,
 };
-use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
-use haystack_wire::message::fetch::{Hold, KeyRequest};
+use haystack_wire::message::data::{Call, Kind, Response, unstamp};
+use haystack_wire::message::envelope::{CommitOptions, Envelope};
+use haystack_wire::message::fetch::{Fetch, Hold};
 use haystack_wire::message::large::{LargeCall, LargeReply};
-use haystack_wire::message::latch::{CommitOptions, Envelope, Guard};
+use haystack_wire::message::query::{List, Query, Watch};
 use haystack_wire::message::tracking::TrackRequest;
 use haystack_wire::time::earliest;
 
@@ -27,23 +28,22 @@ use super::blocked::Blocked;
 use super::context::Context;
 use super::evictor::idle_time;
 use super::expirer::Expirer;
-use super::guards::Guards;
 use super::latches::{Attempt, Latches, Work, Writer, resubmit};
 use super::lock_queues::{Ask, LockQueues};
-use super::merged::writes_watched_key;
 use super::prefetch::prefetch_reads;
 use super::proposals::{Proposal, Proposals};
 use super::reads::{Asked, ListOptions, Read, Reads, Target};
 use super::replica::Replica;
 use super::resolver::Resolver;
 use super::trackers::Trackers;
+use super::unapplied::Unapplied;
 use super::waiting::{Awaited, Waiter, Waiting};
 use super::waits::Waits;
-use super::watchers::{Poll, Watch, Watchers, typed_changes};
+use super::watchers::{Poll, Watchers, typed_changes};
 use super::{Handled, Machine, ReplyTo, Sink};
 use crate::broadcast::ProposeError;
 use crate::mutation::{mutate, mutated};
-use crate::store::{Admission, Admitted, Journal, Limits};
+use crate::store::{Admission, Admitted, Journal, Keyspace, Limits};
 
 /// A draining large commit may announce this many overdrafts of growth beyond the memory limit.
 const STAGING_OVERDRAFTS: u64 = 8;
@@ -118,8 +118,7 @@ struct Submission<'a> {
     request: &'a Bytes,
     /// The request without its envelope.
     command: &'a Bytes,
-    options: CommitOptions,
-    guard: Option<&'a Guard>,
+    options: &'a CommitOptions,
 }
 
 /// The client requests that a leader has accepted and not yet answered.
@@ -132,8 +131,8 @@ pub(super) struct Requests {
     pub(super) expirer: Expirer,
     /// `None` unless a writer has recently held or waited for a key.
     latches: Option<Box<Latches>>,
-    /// `None` once the entries that guards were checked against are applied.
-    guards: Option<Box<Guards>>,
+    /// `None` once the entries that commits were checked against are applied.
+    unapplied: Option<Box<Unapplied>>,
     pub(super) watchers: Watchers,
     waits: Waits,
     lock_queues: LockQueues,
@@ -160,7 +159,7 @@ impl Requests {
             blocked,
             expirer: Expirer::default(),
             latches: None,
-            guards: None,
+            unapplied: None,
             waits,
             lock_queues: LockQueues::default(),
             trackers: None,
@@ -188,27 +187,50 @@ impl Requests {
         reply_to: ReplyTo,
         id: u64,
         query: &Bytes,
+        has_large_commit: impl FnOnce() -> bool,
     ) -> Handled {
         if TrackRequest::matches(query) {
             return self.on_track_request(cx, reply_to, id, query);
         }
         let mut read = |target| self.on_read(cx, reply_to, id, target);
-        match decode_whole(query, "query") {
-            Ok(Query::Read { keys }) => return read(Target::Items(keys)),
-            Ok(Query::Observe { keys }) => return read(Target::Fetch(keys, Vec::new())),
+        match Query::of(query) {
+            Ok(Query::Fetch(Fetch { keys, is_plain: true, .. })) => return read(Target::Items(keys)),
+            Ok(Query::Fetch(fetch)) => return self.on_fetch(cx, reply_to, id, fetch),
             Ok(Query::Count { slots }) => return read(Target::Count(slots, LogIndex::ZERO)),
             Ok(Query::Census { slot }) => return read(Target::Census(slot, LogIndex::ZERO)),
-            Ok(Query::ListTyped { slots, prefix, after, limit, values }) => {
-                let list = Some(ListOptions { prefix, values, is_typed: true, omits_locks: false });
+            Ok(Query::List(List {
+                slots,
+                limit,
+                prefix,
+                after,
+                values,
+                is_typed,
+                omits_locks,
+                is_of_emptied,
+            })) => {
+                let list = Some(ListOptions {
+                    prefix,
+                    values: values && !omits_locks,
+                    is_typed,
+                    omits_locks,
+                    is_of_emptied,
+                });
                 return read(Target::Page { slots, after, limit, list });
             }
-            Ok(Query::List { slots, prefix, after, limit, values }) => {
-                let list = Some(ListOptions { prefix, values, is_typed: false, omits_locks: false });
-                return read(Target::Page { slots, after, limit, list });
+            Ok(Query::Check(check)) => return read(Target::Check(Box::new(check))),
+            Ok(Query::Reserve(reserve)) => return self.on_reserve(cx, reply_to, id, reserve),
+            Ok(Query::Release { latch, key }) => {
+                if let Err(refusal) = check_owned(cx.replica, [&key]) {
+                    return cx.refuse(reply_to, id, refusal);
+                }
+                self.latches.get_or_insert_default().end_latch(cx, latch);
+                let at = cx.replica.broadcast.applied();
+                cx.reply(reply_to, id, Response::Observed { at, keys: Vec::new() }.into());
             }
-            Ok(Query::ListFlushable { slots, prefix, after, limit }) => {
-                let list = Some(ListOptions { prefix, values: false, is_typed: false, omits_locks: true });
-                return read(Target::Page { slots, after, limit, list });
+            Ok(Query::Progress(_)) => {
+                let is_active = has_large_commit()
+                    || self.latches.as_ref().is_some_and(|latches| latches.has_renewable());
+                cx.reply(reply_to, id, Response::Progress(is_active).into());
             }
             Ok(Query::Wait { keys, wait_ms }) => {
                 if let Err(refusal) =
@@ -229,34 +251,7 @@ impl Requests {
                     place.map_or(Ask::Place, |place| Ask::Turn(place, wait_ms)),
                 );
             }
-            Ok(
-                Query::Watch { history, .. }
-                | Query::ChangesTyped { history, .. }
-                | Query::WatchWhole { history, .. },
-            ) if history != cx.replica.history() => {
-                cx.reply(reply_to, id, Response::HistoryLost.into());
-            }
-            Ok(
-                ref query @ (Query::ChangesTyped { slots, ref pattern, from, .. }
-                | Query::WatchWhole { slots, ref pattern, from, typed: true, .. }),
-            ) => {
-                let is_whole = matches!(query, Query::WatchWhole { .. });
-                match typed_changes(cx.replica, slots, pattern, Poll { from, is_whole }) {
-                    Ok(response) => cx.reply(reply_to, id, response.into()),
-                    Err(refusal) => return cx.refuse(reply_to, id, refusal),
-                }
-            }
-            Ok(Query::Watch { slots, pattern, from, wait_ms, .. }) => {
-                self.on_watch(cx, reply_to, id, Watch { slots, pattern, from, wait_ms, is_whole: false });
-            }
-            Ok(Query::WatchWhole { slots, pattern, from, wait_ms, .. }) => {
-                self.on_watch(
-                    cx,
-                    reply_to,
-                    id,
-                    Watch { slots, pattern, from: Some(from), wait_ms, is_whole: true },
-                );
-            }
+            Ok(Query::Watch(watch)) => return self.on_watch(cx, reply_to, id, watch),
             Ok(Query::IdleTime(key)) => match idle_time(cx, &key) {
                 Ok(response) => cx.reply(reply_to, id, response.into()),
                 Err(refusal) => return cx.refuse(reply_to, id, refusal),
@@ -265,7 +260,7 @@ impl Requests {
                 Some(ownership) => cx.reply(reply_to, id, Response::Owner(asked, ownership).into()),
                 None => return cx.refuse(reply_to, id, Refusal::NotReady),
             },
-            Err(_) => return cx.refuse(reply_to, id, Refusal::Malformed),
+            Err(error) => return cx.refuse(reply_to, id, error.into()),
         }
         Handled::Taken
     }
@@ -277,10 +272,18 @@ impl Requests {
         self.keep_journal(cx.replica);
     }
 
-    fn on_watch(&mut self, cx: &mut Context<'_>, reply_to: ReplyTo, id: u64, watch: Watch) {
-        if let Some(subscribe) = self.watchers.on_watch(cx, &mut self.waiting, reply_to, id, watch) {
+    fn on_watch(&mut self, cx: &mut Context<'_>, reply_to: ReplyTo, id: u64, watch: Watch) -> Handled {
+        if watch.history != cx.replica.history() {
+            cx.reply(reply_to, id, Response::HistoryLost.into());
+        } else if let Watch { slots, ref pattern, from: Some(from), is_typed: true, is_whole, .. } = watch {
+            match typed_changes(cx.replica, slots, pattern, Poll { from, is_whole }) {
+                Ok(response) => cx.reply(reply_to, id, response.into()),
+                Err(refusal) => return cx.refuse(reply_to, id, refusal),
+            }
+        } else if let Some(subscribe) = self.watchers.on_watch(cx, &mut self.waiting, reply_to, id, watch) {
             self.on_command(cx, reply_to, id, &subscribe, || false);
         }
+        Handled::Taken
     }
 
     fn on_track_request(
@@ -307,57 +310,30 @@ impl Requests {
         self.latches.as_ref().is_some_and(|latches| latches.is_reserved(now, key))
     }
 
-    pub(super) fn on_key_request(
-        &mut self,
-        cx: &mut Context<'_>,
-        reply_to: ReplyTo,
-        id: u64,
-        request: &Bytes,
-        has_large_commit: bool,
-    ) -> Handled {
-        let (Ok(request), Some(store)) =
-            (decode_whole::<KeyRequest>(request, "latch request"), cx.replica.store())
-        else {
-            return cx.refuse(reply_to, id, Refusal::Malformed);
-        };
-        // The key of an inquiry only routes it.
-        if !matches!(request, KeyRequest::Progress(_))
-            && let Some(refusal) = request.keys().find_map(|key| store.rows().check_owned(key).err())
-        {
-            return cx.refuse(reply_to, id, cx.replica.with_epoch(refusal));
+    fn on_fetch(&mut self, cx: &mut Context<'_>, reply_to: ReplyTo, id: u64, fetch: Fetch) -> Handled {
+        if let Err(refusal) = check_owned(cx.replica, fetch.keys.iter().map(|wanted| &wanted.key)) {
+            return cx.refuse(reply_to, id, refusal);
         }
-        match request {
-            KeyRequest::Fetch { is_peek: true, keys, selections } if cx.replica.is_settled() => {
+        match fetch.latch {
+            None if fetch.is_peek && cx.replica.is_settled() => {
                 let time = cx.clock.time(cx.now, cx.replica);
-                let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
-                self.serve_read(cx, read, time);
+                self.serve_read(cx, Read { reply_to, id, target: Target::Fetch(fetch) }, time);
+                return Handled::Taken;
             }
-            KeyRequest::Take { latch, hold, keys, selections }
-                if self.latches.as_ref().is_none_or(|latches| latches.may_take(latch, &keys)) =>
+            Some((latch, _))
+                if self.latches.as_ref().is_none_or(|latches| latches.may_take(latch, &fetch.keys)) =>
             {
-                let attempt = Attempt { reply_to, id, work: Work::Take { keys, selections, hold } };
+                let attempt = Attempt { reply_to, id, work: Work::Take(fetch) };
                 self.latches.get_or_insert_default().take(cx, &mut self.reads, latch, attempt);
+                return Handled::Taken;
             }
-            KeyRequest::Take { latch, hold: Hold::Renewable, keys, selections } => {
-                self.latches.iter_mut().for_each(|latches| latches.renew(cx.now, latch, &keys));
-                return self.on_read(cx, reply_to, id, Target::Fetch(keys, selections));
+            Some((latch, Hold::Renewable)) => {
+                self.latches.iter_mut().for_each(|latches| latches.renew(cx.now, latch, &fetch.keys));
             }
-            // A peek at a new leader, and a repeated or late `Take`, are ordinary reads.
-            KeyRequest::Fetch { keys, selections, .. } | KeyRequest::Take { keys, selections, .. } => {
-                return self.on_read(cx, reply_to, id, Target::Fetch(keys, selections));
-            }
-            KeyRequest::Progress(_) => {
-                let is_active =
-                    has_large_commit || self.latches.as_ref().is_some_and(|latches| latches.has_renewable());
-                cx.reply(reply_to, id, Response::Progress(is_active).into());
-            }
-            KeyRequest::Release { latch, .. } => {
-                self.latches.get_or_insert_default().end_latch(cx, latch);
-                let at = cx.replica.broadcast.applied();
-                cx.reply(reply_to, id, Response::Observed { at, keys: Vec::new() }.into());
-            }
+            // A peek at a new leader, and a repeated or late request for a latch, are ordinary reads.
+            _ => {}
         }
-        Handled::Taken
+        self.on_read(cx, reply_to, id, Target::Fetch(fetch))
     }
 
     pub(super) fn on_command(
@@ -368,11 +344,14 @@ impl Requests {
         request: &Bytes,
         mut forgets_reply: impl FnMut() -> bool,
     ) -> Handled {
-        // An invalid envelope stays closed, and admission refuses it as an unknown call.
-        let envelope = Envelope::open(request);
+        let envelope = match Envelope::of(request).transpose() {
+            Ok(envelope) => envelope,
+            Err(error) => return cx.refuse(reply_to, id, error.into()),
+        };
         let (options, command) = envelope
             .as_ref()
-            .map_or((CommitOptions::default(), request), |envelope| (envelope.options, &envelope.call));
+            .map_or((CommitOptions::NONE, request), |envelope| (&envelope.options, &envelope.call));
+        let submission = Submission { reply_to, id, request, command, options };
         if self.headroom.is_some_and(|headroom| headroom.attainable < 0) {
             cx.clock.trim_history(cx.now, cx.replica);
         }
@@ -389,35 +368,10 @@ impl Requests {
             Ok(Admitted::Answer(_)) | Err(Refusal::OutOfWindow) if forgets_reply() => {
                 Ok(Admitted::Append(Admission::default()))
             }
-            Ok(Admitted::Append(_) | Admitted::Wait(_))
-                if options.is_merged && writes_watched_key(cx.replica, command, self.subscribe_end()) =>
-            {
-                Err(Refusal::Declined(Decline::Watched))
-            }
-            Ok(Admitted::Append(_))
-                if !options.no_unacked.is_empty()
-                    && cx.replica.store().is_some_and(|store| {
-                        store.admitter().meets_unacked(
-                            command,
-                            options.no_unacked,
-                            self.proposals.reservations(),
-                        )
-                    }) =>
-            {
-                Err(Refusal::Declined(Decline::Unacked))
-            }
-            Ok(Admitted::Append(_)) if Call::is_add(command) && self.meets_other_writers(cx, command) => {
-                Err(Refusal::Declined(Decline::BlindWrite))
-            }
-            Ok(Admitted::Append(_)) if self.lock_queues.is_out_of_turn(cx.replica, command) => {
-                Err(Refusal::Declined(Decline::Contended))
-            }
-            // Only a lock in its scopes makes admission refuse a flush in this way.
-            Err(Refusal::Overloaded) if Call::is_flush(command) => Ok(Admitted::Wait(Bytes::new())),
+            // A command that waits is submitted again, so this test always directly precedes its entry.
+            Ok(append @ Admitted::Append(_)) => self.check_conflicts(cx, submission).map(|()| append),
             verdict => verdict,
         };
-        let guard = envelope.as_ref().and_then(|_| Guard::of(request));
-        let submission = Submission { reply_to, id, request, command, options, guard: guard.as_ref() };
         if self.latches.as_ref().is_some_and(|latches| latches.has_places())
             || options.latch.is_some()
             || Call::is_prepare(command)
@@ -431,18 +385,6 @@ impl Requests {
             cx.refuse(reply_to, id, refusal);
         }
         Handled::Taken
-    }
-
-    /// Whether transactions or blocked pops are using the key of a blind write. It would invalidate their reads, whereas its
-    /// command can share their commits. Safety depends on this only in a held scope, for which a blind write cannot queue.
-    fn meets_other_writers(&mut self, cx: &Context<'_>, write: &[u8]) -> bool {
-        Call::first_key(write).is_some_and(|key| {
-            self.latches.as_ref().is_some_and(|latches| latches.is_reserved(cx.now, key))
-                || self.latches.as_ref().is_some_and(|latches| latches.holds_scope_of(key))
-                    && !mutated!(cx.replica, BlindWriteIgnoresScope)
-                || self.waits.has_key(key)
-                || self.guards.get_or_insert_default().has_transaction_on(cx.replica, key)
-        })
     }
 
     /// Submits a command if no other request has priority on its keys, and queues it otherwise.
@@ -488,8 +430,11 @@ impl Requests {
             latches.handle_finish(cx, id, !updates.is_empty());
         }
         let result = self.submit(cx, submission, verdict);
-        // The client retries after `Overloaded`, and then still needs its latch. So does a large commit until its check.
-        if let Some(latch) = options.latch.filter(|_| result != Err(Refusal::Overloaded) && !is_stage) {
+        // The client retries after `Overloaded`, and then still needs its latch. One on scopes lasts until it is released.
+        if let Some(latch) = options
+            .latch
+            .filter(|latch| result != Err(Refusal::Overloaded) && latches.granted_at(*latch).is_none())
+        {
             latches.end_latch(cx, latch);
         }
         if let Some(writer) = writer {
@@ -505,7 +450,7 @@ impl Requests {
     fn submit(
         &mut self,
         cx: &mut Context<'_>,
-        Submission { reply_to, id, command, options, guard, .. }: Submission<'_>,
+        Submission { reply_to, id, command, options, .. }: Submission<'_>,
         verdict: Result<Admitted, Refusal>,
     ) -> Result<Option<LogIndex>, Refusal> {
         let admission = match verdict.map_err(|refusal| cx.replica.with_epoch(refusal))? {
@@ -523,17 +468,13 @@ impl Requests {
         if let Some((answer, needed)) = cx.replica.lacks_writers() {
             return Err(Refusal::TooFewReplicas { answer, needed });
         }
-        if let Some(guard) = guard {
-            self.guards.get_or_insert_default().check(cx.replica, guard, command)?;
-        }
-        if options.is_immediate && Call::is_execute(command) {
-            self.guards.get_or_insert_default().check_versions(cx.replica, command)?;
-        }
         let proposed = if needs_stamp(cx.replica, command) {
             if Call::is_execute_for(command) {
                 self.note_receipts(cx.now, command);
             }
-            cx.clock.propose_stamped(cx.now, cx.replica, command)
+            // A gateway below level 10 deletes a queue that has lost its last element, and means its deliveries to stay.
+            let may_pass_on = options.no_unacked.is_none() || !Call::is_execute(command);
+            cx.clock.propose_stamped_with(cx.now, cx.replica, command, may_pass_on)
         } else {
             cx.replica.broadcast.propose(Entry { kind: EntryKind::Command, body: command })
         };
@@ -547,13 +488,12 @@ impl Requests {
             self.subscribes.push_back(index);
         }
         self.lock_queues.handle_append(cx, &mut self.waiting, command);
-        let CommitOptions { is_merged, is_immediate, is_draining, .. } = options;
+        let CommitOptions { is_merged, is_immediate, is_draining, no_unacked, .. } = *options;
         // The log lacks the guard, so only the client can submit the call again if its entry meets a lock.
-        let is_immediate = is_immediate || guard.is_some();
-        let checks_unacked = !options.no_unacked.is_empty();
+        let is_immediate = is_immediate || !options.guard.is_empty();
         self.proposals.push(
             cx.now,
-            Proposal { index, reply_to, id, is_merged, is_immediate, is_draining, checks_unacked },
+            Proposal { index, reply_to, id, is_merged, is_immediate, is_draining, no_unacked },
             admission,
         );
         Ok(Some(index))
@@ -659,16 +599,19 @@ impl Requests {
     #[inline]
     pub(super) fn answer(&mut self, cx: &mut Context<'_>, index: LogIndex, outcome: Outcome) {
         let Some(proposal) = self.proposals.complete(index) else { return };
-        let Proposal { reply_to, id, is_merged, is_immediate, is_draining, checks_unacked, .. } = proposal;
+        let Proposal { reply_to, id, is_merged, is_immediate, is_draining, no_unacked, .. } = proposal;
         // `Overloaded` here means that a key was locked after the command was admitted. The entry had no effect, so
         // submit the command again.
         if matches!(outcome, Outcome::Refused(Refusal::Overloaded))
             && !is_immediate
             && let Some(Entry { body, .. }) = cx.replica.broadcast.entry(index)
         {
-            let no_unacked = if checks_unacked { KeyFilter::ALL } else { KeyFilter::default() };
             let options = CommitOptions { is_merged, is_draining, no_unacked, ..CommitOptions::default() };
-            let command = Envelope::wrap(options, unstamp(body).map_or(body, |(_, command)| command));
+            let command = Envelope::wrap(
+                cx.replica.level,
+                &options,
+                unstamp(body).map_or(body, |(_, command)| command),
+            );
             return resubmit(cx, reply_to, id, command);
         }
         cx.reply(reply_to, id, outcome);
@@ -761,7 +704,7 @@ impl Requests {
             }
             match read.target {
                 Target::Latch(latch) => self.latches.iter_mut().for_each(|latches| latches.confirm(latch)),
-                Target::Scopes(latch, since) => self.answer_check(cx, &read, latch, since),
+                Target::Check(ref check) => self.answer_check(cx, &read, check, time),
                 _ => self.serve_read(cx, read, time),
             }
         }
@@ -772,7 +715,7 @@ impl Requests {
     #[inline]
     pub(super) fn unblock(&mut self, cx: &mut Context<'_>) -> bool {
         self.blocked.unblock(cx, &mut self.waiting);
-        self.guards.take_if(|guards| guards.end <= cx.replica.broadcast.applied());
+        self.unapplied.take_if(|unapplied| unapplied.end <= cx.replica.broadcast.applied());
         if let Some(latches) = &mut self.latches {
             latches.advance(cx, &mut self.blocked, &mut self.waiting, &mut self.expirer);
             self.latches.take_if(|latches| latches.is_idle());
@@ -896,7 +839,7 @@ impl Requests {
     /// Refuses the reads, the waiting requests and the queued writers, and drops all latches and trackers.
     pub(super) fn refuse_waiting(&mut self, replica: &Replica, why: &Refusal, sink: &mut Sink) {
         // Another leader may replace the unapplied entries.
-        self.guards = None;
+        self.unapplied = None;
         self.expirer = Expirer::default();
         for attempt in self.latches.take().into_iter().flat_map(|latches| latches.into_attempts()) {
             replica.refuse(attempt.reply_to, attempt.id, why.clone(), sink);
@@ -911,11 +854,20 @@ impl Requests {
     }
 }
 
-/// Whether a command needs a time stamp because its result may depend on the time. A plain PUT never does.
+fn check_owned<'k>(replica: &Replica, keys: impl IntoIterator<Item = &'k Bytes>) -> Result<(), Refusal> {
+    let rows = replica.store().ok_or(Refusal::Malformed)?.rows();
+    keys.into_iter().try_for_each(|key| rows.check_owned(key)).map_err(|refusal| replica.with_epoch(refusal))
+}
+
+/// Whether a command needs a time stamp, because its result may depend on the time or it may delete a queue's deliveries. A
+/// plain PUT never does.
 fn needs_stamp(replica: &Replica, command: &Bytes) -> bool {
     let is_conditional = || {
         BorrowedWrite::of(command).is_some_and(|write| !matches!(write.change, BorrowedChange::Put { .. }))
     };
+    let has_state = |keys: &Keyspace| {
+        keys.expiring() > 0 || keys.has_collections() && replica.level.has(Feature::LinkedDeliveries)
+    };
     Kind::of(command) == Kind::Call
-        || replica.store().is_some_and(|store| store.keys().expiring() > 0) && is_conditional()
+        || replica.store().is_some_and(|store| has_state(store.keys())) && is_conditional()
 }

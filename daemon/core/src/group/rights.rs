@@ -5,12 +5,12 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::client::{Request, RequestBody};
-use haystack_wire::message::data::{Call, Kind, Query};
+use haystack_wire::message::data::{Call, Kind};
 use haystack_wire::message::download::DownloadRequest;
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::envelope::{CommitOptions, Envelope};
+use haystack_wire::message::fetch::Fetch;
 use haystack_wire::message::forward::ForwardRequest;
-use haystack_wire::message::latch::Envelope;
-use haystack_wire::message::scope::ScopeRequest;
+use haystack_wire::message::query::Query;
 
 /// Whether a client with these rights may make the request.
 pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
@@ -18,21 +18,20 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
         RequestBody::Command(bytes) => match Kind::of(bytes) {
             Kind::Command => rights.write,
             Kind::Call | Kind::Query if rights == Rights::ALL => true,
-            // An executor trusts the user that a payload names, and an origin trusts the reply in a receipt.
-            Kind::Call if Envelope::has_receipts(bytes) => false,
-            // Only a gateway checks its user's rights to flush, and records the flush in the audit trail.
-            Kind::Call if Call::is_flush(bytes) => false,
+            Kind::Call => permits_call(rights, bytes),
+            // An executor trusts the user that a payload names.
             Kind::Query if ForwardRequest::matches(bytes) => false,
-            // A latch on scopes can stop all writers.
-            Kind::Query if ScopeRequest::matches(bytes) => false,
             Kind::Query if DownloadRequest::matches(bytes) => permits_download(rights, request, bytes),
-            Kind::Call => rights.write && (rights.read || !returns_values(bytes)),
-            // The first waiter keeps all others from a lock.
-            Kind::Query if Query::is_await_turn(bytes) => rights.read && rights.write,
-            Kind::Query if KeyRequest::matches(bytes) => {
-                rights.read && rights.write || permits_latch_request(rights, bytes)
-            }
-            Kind::Query => rights.read && (rights.admin || !BackupRequest::needs_admin(bytes)),
+            Kind::Query => match Query::of(bytes) {
+                // A latch on scopes can stop all writers.
+                Ok(Query::Reserve(_) | Query::Check(_)) => false,
+                // A latch delays other writers, and the first waiter keeps all others from a lock.
+                Ok(Query::Fetch(Fetch { latch: Some(_), .. }) | Query::AwaitTurn { .. }) => {
+                    rights.read && rights.write
+                }
+                Ok(Query::Release { .. } | Query::Progress(_)) => rights.write,
+                _ => rights.read && (rights.admin || !BackupRequest::needs_admin(bytes)),
+            },
         },
         RequestBody::Get { .. } | RequestBody::Scan { .. } => rights.read,
     }
@@ -50,20 +49,20 @@ fn permits_download(rights: Rights, request: &Request, bytes: &Bytes) -> bool {
     }
 }
 
-/// A latch delays other writers, so taking or releasing one needs the right to write.
-fn permits_latch_request(rights: Rights, request: &Bytes) -> bool {
-    match decode_whole(request, "latch request") {
-        Ok(KeyRequest::Fetch { .. }) | Err(_) => rights.read,
-        Ok(KeyRequest::Take { .. }) => rights.read && rights.write,
-        Ok(KeyRequest::Release { .. } | KeyRequest::Progress(_)) => rights.write,
-    }
+fn permits_call(rights: Rights, command: &Bytes) -> bool {
+    let envelope = Envelope::open(command);
+    let (options, call) =
+        envelope.as_ref().map_or((CommitOptions::NONE, command), |it| (&it.options, &it.call));
+    // An origin trusts the reply in a receipt. Only a gateway checks its user's rights to flush and to list, and records a flush
+    // in the audit trail.
+    let needs_all = Call::is_execute_for(call) || Call::is_flush(call) || !options.guard.scopes.is_empty();
+    !needs_all && rights.write && (rights.read || !returns_values(call))
 }
 
 /// Whether a call returns stored data, and so needs read rights. The result of a condition or of a counter update does
 /// not count.
 fn returns_values(call: &Bytes) -> bool {
-    let envelope = Envelope::open(call);
-    match decode_whole(envelope.as_ref().map_or(call, |envelope| &envelope.call), "call") {
+    match decode_whole(call, "call") {
         Ok(Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. }) => {
             transaction.ops().any(|op| op.action.is_read())
         }

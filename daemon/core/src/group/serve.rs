@@ -9,7 +9,7 @@ use haystack_wire::message::client::{Outcome, Pair, Refusal, Versioned};
 use haystack_wire::message::data::{
     Item, Listed, Observed, Response, TRANSACTION_BYTES_MAX, TypedEntry, Wanted,
 };
-use haystack_wire::message::fetch::Selector;
+use haystack_wire::message::fetch::{Fetch, Selector, Times};
 
 use super::ReplyTo;
 use super::clock::Clock;
@@ -42,7 +42,7 @@ fn read_key(store: &Store, key: &Bytes, needs_value: bool, time: u64) -> Result<
 fn observe(
     store: &Store,
     keys: &[Wanted],
-    selections: &[Selector],
+    times: Times,
     time: u64,
     measured_from: u64,
 ) -> Result<Vec<Observed>, Unserved> {
@@ -52,7 +52,7 @@ fn observe(
         let mut item = read_key(store, key, *needs_value, time)?;
         // Only a client that asks for dates gets them.
         if let Some(Item { ttl_ms: Some(ttl_ms), date, .. }) = &mut item
-            && matches!(selections.last(), Some(Selector::Dates | Selector::Moment))
+            && times != Times::Remaining
             && let Some(remaining) = store.keys().remaining(key, measured_from)
         {
             (*ttl_ms, *date) = remaining;
@@ -60,6 +60,19 @@ fn observe(
         observed.push(item.map_or_else(|| store.keys().absence(key), Observed::Present));
     }
     Ok(observed)
+}
+
+/// The positions of the absent keys that have unacknowledged deliveries.
+fn emptied_queues(store: &Store, keys: &[Wanted], observed: &[Observed]) -> Vec<u32> {
+    let states = (0..).zip(keys).zip(observed);
+    let mut absent = states.filter(|(_, state)| matches!(state, Observed::Absent { .. })).peekable();
+    if absent.peek().is_none() || !store.keys().has_any_deliveries() {
+        return Vec::new();
+    }
+    absent
+        .filter(|((_, wanted), _)| store.keys().has_deliveries(&wanted.key))
+        .map(|((at, _), _)| at)
+        .collect()
 }
 
 /// A page without its named locks.
@@ -84,11 +97,10 @@ pub(super) fn note_found(rows: &mut Rows, target: &Target, outcome: &Outcome) {
             used.for_each(|(wanted, _)| rows.note_read(&wanted.key));
         }
         // A collection has no value to ask for, so a fetch must say when it only looks.
-        (Target::Fetch(keys, selections), Outcome::Response(response))
+        (Target::Fetch(Fetch { keys, is_look: false, .. }), Outcome::Response(response))
             if let Response::Observed { keys: states, .. }
             | Response::Fetched { keys: states, .. }
-            | Response::Timed { keys: states, .. } = &**response
-                && !selections.iter().any(|it| matches!(it, Selector::Look | Selector::Watch)) =>
+            | Response::Timed { keys: states, .. } = &**response =>
         {
             let used = keys.iter().zip(states).filter(|(_, state)| matches!(state, Observed::Present(_)));
             used.for_each(|(wanted, _)| rows.note_read(&wanted.key));
@@ -130,12 +142,12 @@ pub(super) fn evaluate(
             }
             bounded(Response::Items { at, items })
         }
-        Target::Fetch(keys, selections) => {
+        Target::Fetch(Fetch { keys, selections, times, .. }) => {
             // A read that has waited may show keys that were written since it was first tried.
             let latest = time.max(store.clock());
-            let moment = (selections.last() == Some(&Selector::Moment)).then(|| clock.moment(latest));
+            let moment = (*times == Times::Moment).then(|| clock.moment(latest));
             let from = moment.map_or(latest, |moment| moment.time);
-            let mut observed = observe(store, keys, selections, time, from)?;
+            let mut observed = observe(store, keys, *times, time, from)?;
             let mut excerpts = Vec::new();
             if store.keys().has_collections() || selections.iter().any(|it| matches!(it, Selector::Parts(_)))
             {
@@ -146,15 +158,21 @@ pub(super) fn evaluate(
                 }
             }
             bounded(match moment {
-                Some(moment) => Response::Timed { moment, at, keys: observed, excerpts },
+                Some(moment) => Response::Timed {
+                    moment,
+                    at,
+                    emptied: emptied_queues(store, keys, &observed),
+                    keys: observed,
+                    excerpts,
+                },
                 None if excerpts.is_empty() => Response::Observed { at, keys: observed },
                 None => Response::Fetched { at, keys: observed, excerpts },
             })
         }
         Target::Leadership => BackupReply::Done.into(),
         Target::WaitTimeout => Response::Woken(Vec::new()).into(),
-        Target::Latch(_) | Target::Scopes(..) => {
-            unreachable!("the confirmation of a latch goes to the queue of latches")
+        Target::Latch(_) | Target::Check(_) => {
+            unreachable!("the leader's reservations answer these")
         }
         Target::Count(slots, confirmed) => {
             store.rows().has_slots(*slots)?;
@@ -176,6 +194,10 @@ pub(super) fn evaluate(
             }
             let (prefix, values) = list.as_ref().map_or((&[][..], true), |list| (&list.prefix, list.values));
             let listing = Listing { prefix, after: after.as_deref(), limit: *limit as usize, values };
+            if list.as_ref().is_some_and(|list| list.is_of_emptied) {
+                let (entries, more) = store.keys().list_emptied(listing);
+                return Ok(Response::Page { at, entries, more }.into());
+            }
             let is_collection =
                 |entry: &Listed| entry.item.value.is_empty() && store.collections().is_collection(&entry.key);
             // The keys of other databases are removed from the reply later.

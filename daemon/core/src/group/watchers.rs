@@ -8,6 +8,7 @@ use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{COMMAND_LIMIT, Outcome, Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{Call, Event, EventKind, Pattern, Response, WATCHERS_MAX};
+use haystack_wire::message::query::Watch;
 
 use super::ReplyTo;
 use super::context::Context;
@@ -90,7 +91,7 @@ impl Watchers {
         id: u64,
         watch: Watch,
     ) -> Option<Bytes> {
-        let Watch { slots, pattern, from, wait_ms, is_whole } = watch;
+        let Watch { slots, pattern, from, wait_ms, is_whole, .. } = watch;
         let applied = cx.replica.broadcast.applied();
         let store = cx.replica.store()?;
         if let Err(refusal) = check_position(cx.replica, store, slots, from) {
@@ -160,17 +161,6 @@ impl Watchers {
             }
         }
     }
-}
-
-/// A watch request.
-#[derive(Debug)]
-pub(super) struct Watch {
-    pub(super) slots: SlotRange,
-    pub(super) pattern: Pattern,
-    pub(super) from: Option<LogIndex>,
-    pub(super) wait_ms: u32,
-    /// See [`Poll::is_whole`].
-    pub(super) is_whole: bool,
 }
 
 /// Checks that the replica can serve a watcher of these slots at this position.

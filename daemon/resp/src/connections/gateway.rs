@@ -117,7 +117,6 @@ impl Gateway {
                 pool.tickets.clone(),
                 pool.cursors.clone(),
                 pool.cache_rules.clone(),
-                pool.level.clone(),
             ),
             executor: Executor::default(),
             tracking: Default::default(),
@@ -523,6 +522,7 @@ impl Gateway {
     /// Processes pending input and timers, up to a work budget. `unix_ms` is the wall clock.
     pub fn run(&mut self, now: Instant, unix_ms: u64) {
         self.set_time(now);
+        self.shared.backend.set_level(*self.shared.pool.level.read());
         if let Some(topology) = self.shared.cluster.update(now, &mut self.shared.backend) {
             self.shared.failover.contact.suspects = topology.without_majority().map(|it| it.group).collect();
         }

@@ -20,11 +20,10 @@ use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR, SlotRange};
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::client::{Decline, Refusal};
-use haystack_wire::message::data::{Action, Expiry, Feed, Query, Transaction, UNCOMMITTED, Verdict};
+use haystack_wire::message::data::{Action, Expiry, Feed, Transaction, UNCOMMITTED, Verdict};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::latch::CommitOptions;
-use haystack_wire::message::scope::Step;
+use haystack_wire::message::envelope::CommitOptions;
+use haystack_wire::message::query::Query;
 use haystack_wire::rng::Rng;
 use haystack_wire::slot::{SLOTS, slot_of};
 use haystack_wire::unacked::unacked_tag;
@@ -272,7 +271,8 @@ pub(crate) struct Backend {
     /// Whether pops leave unacknowledged deliveries. Deleting a key must then also delete its deliveries.
     pub(crate) redelivers: bool,
     pub(super) cache_rules: Locked<CacheRules>,
-    pub(super) level: Locked<Level>,
+    /// The cluster's feature level, as far as this gateway knows.
+    pub(crate) level: Level,
     /// The limits of this gateway's lane.
     pub(crate) limits: Limits,
     /// The configured timeout. In the bulk lane it applies to each request, and not to a whole unit.
@@ -423,7 +423,6 @@ impl Backend {
         tickets: Locked<Tickets>,
         cursors: Locked<Cursors>,
         cache_rules: Locked<CacheRules>,
-        level: Locked<Level>,
     ) -> Self {
         Self {
             now: Instant::ZERO,
@@ -439,7 +438,7 @@ impl Backend {
             obstacles: Obstacles::default(),
             redelivers: false,
             cache_rules,
-            level,
+            level: Level::OLDEST,
             limits: Limits::SMALL,
             timeout: TIMEOUT,
             flights: IdMap::default(),
@@ -449,6 +448,12 @@ impl Backend {
             tickets,
             cursors,
         }
+    }
+
+    /// The native client follows the same level, since a commit's envelope tells at which level it was planned.
+    pub(crate) const fn set_level(&mut self, level: Level) {
+        self.level = level;
+        self.client.assume_level(level);
     }
 
     pub(super) fn shared_map(&mut self) -> Option<Arc<PartitionMap>> {
@@ -539,14 +544,16 @@ impl Backend {
         let write = Purpose::Write(request.form());
         let leaving = |share: u32| attempt.min(deadline - deadline.saturating_since(now) / share);
         let (purpose, until) = match &request {
-            Request::Write(_) | Request::Add(_) | Request::Flush(_) => (write, leaving(RESOLVE_SHARE)),
+            Request::Write(_) | Request::Add(_) | Request::Flush(..) => (write, leaving(RESOLVE_SHARE)),
             Request::Commit(commit) if commit.writes() => (write, leaving(RESOLVE_SHARE)),
             Request::Large(_) => (write, attempt),
             // The client fences the unit by itself if the leader fails, so less time is reserved for that.
             Request::Forward { .. } => (write, leaving(2 * RESOLVE_SHARE)),
-            Request::Keys(read) if read.is_peek() => (Purpose::Peek, attempt),
-            // A leader grants scopes without a majority.
-            Request::Scope(request) if matches!(request.step, Step::Take { .. }) => (Purpose::Peek, attempt),
+            Request::Query(Query::Fetch(fetch)) if fetch.is_peek => (Purpose::Peek, attempt),
+            // A leader answers these without a majority too.
+            Request::Query(Query::Reserve(_) | Query::Release { .. } | Query::Progress(_)) => {
+                (Purpose::Peek, attempt)
+            }
             _ if owner.only_peeks() => (Purpose::Peek, attempt),
             _ => (Purpose::Read, attempt),
         };
@@ -574,11 +581,16 @@ impl Backend {
         }
     }
 
+    /// Sends a request whose answer does not matter.
+    pub(super) fn notify(&mut self, request: Request, timeout: Duration) {
+        let _ = self.client.submit(self.now, request, self.now + timeout);
+    }
+
     /// Asks whether bulk work is making progress in the partition of a slot.
     pub(super) fn inquire(&mut self, owner: Owner, slot: Slot, deadline: Instant) {
         // The tag of a slot's deliveries is a key in that slot.
-        let inquiry = KeyRequest::Progress(Bytes::copy_from_slice(&unacked_tag(slot)));
-        self.submit(owner, Request::Keys(inquiry), deadline);
+        let inquiry = Query::Progress(Bytes::copy_from_slice(&unacked_tag(slot)));
+        self.submit(owner, Request::Query(inquiry), deadline);
     }
 
     /// The time for an inquiry after a request has timed out. It is short, since the partition may be down.

@@ -10,7 +10,8 @@ use haystack_client_core::data::{Answer, Request};
 use haystack_wire::database::Database;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::census::{Census, KeyCounts};
-use haystack_wire::message::data::{Query, Response};
+use haystack_wire::message::data::Response;
+use haystack_wire::message::query::Query;
 
 use super::backend::{Backend, ConnectionId, Owner, Reader};
 use super::task::{Call, Io, Outcome, Task};

@@ -31,7 +31,7 @@ use haystack_instrument::mutate;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::message::data::Wanted;
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::fetch::Fetch;
 use haystack_wire::sorted::SortedMap;
 use haystack_wire::unacked::unacked_tag;
 
@@ -189,7 +189,7 @@ impl Contact {
         self.probes.insert(group, backend.now);
         let key = Bytes::copy_from_slice(&unacked_tag(slot));
         let keys = vec![Wanted { key, needs_value: false }];
-        let request = Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
+        let request = Request::from(Fetch::of(keys));
         backend.submit(Owner::Probe(group), request, backend.now + LOSS_TIME);
     }
 }

@@ -34,11 +34,11 @@ mod mutations;
 mod passes;
 mod pins;
 mod postponed;
+mod previous;
 mod read_ahead;
 mod receipts;
 mod scopes;
 mod searches;
-mod unacked;
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ use haystack_commands::script::Allowance;
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
-use haystack_wire::level::Feature;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::client::Decline;
 use haystack_wire::message::data::Transaction;
 use haystack_wire::message::fetch::Pinning;
@@ -59,6 +59,7 @@ use haystack_wire::sorted::SortedSet;
 
 use super::backend::{Backend, Deadline, Failure, Outcome, Reader};
 use super::pipelining::CommitPipeline;
+use super::scopes::STALLED_TIME;
 use super::sequences::Sequences;
 use super::snapshot::{Mode, Round, Seen, Wants, release_latch};
 use super::task::Task;
@@ -73,10 +74,10 @@ use inputs::Inputs;
 use latch::Latch;
 use lister::Lister;
 use memory::Memory;
+use previous::UnackedSearch;
+pub(super) use previous::unacked_filter;
 use scopes::{ScopeTask, Scopes};
 use searches::Searches;
-use unacked::UnackedSearch;
-pub(super) use unacked::removed_keys;
 
 /// The number of a transaction's latches that omit its discovered keys.
 const NARROW_LATCHES: u32 = 2;
@@ -88,9 +89,6 @@ const SLOW_CONFLICT_SHARE: u32 = 6;
 const SUSPECTED_KEYS_MAX: usize = 4;
 /// A transaction gives up its latch if a further read takes this much longer than usual.
 const STALLED_READ_TIME: Duration = Duration::from_millis(30);
-/// A transaction gives up a renewable latch if a read gets no answer for this long. The read may wait for a writer that waits
-/// for the latch.
-const STALLED_TIME: Duration = Duration::from_secs(1);
 
 /// The state that transactions share.
 pub(super) struct Context<'a> {
@@ -179,9 +177,9 @@ pub(super) enum Phase {
     Listing(Lister, Task<Result<(), Failure>>),
     /// The transaction takes a latch on its scopes.
     Taking(ScopeTask),
-    /// The transaction has nothing to write, and checks that its latch on scopes has lasted.
+    /// The transaction has nothing to write, and checks that its scopes have stayed reserved.
     Checking(ScopeTask),
-    /// The transaction looks for unacknowledged deliveries of the keys that it deletes.
+    /// See [`previous`].
     Searching(Box<UnackedSearch>),
     /// The transaction waits for its predecessors, and then repeats its pass.
     Following,
@@ -247,7 +245,7 @@ struct Attempt {
 pub(super) struct Fallbacks {
     /// Whether a commit was refused for lack of memory. Only then is it worth finding out what the edits replace.
     found_store_full: bool,
-    /// Whether the transaction finds deliveries itself, instead of having its commit refused for them.
+    /// See [`previous`].
     searches_unacked: bool,
     /// Whether the next script must run alone and without guesses, since either may be why a script was aborted.
     pub(super) is_suspect: bool,
@@ -265,6 +263,8 @@ pub(super) struct Txn {
     pub(super) units: Vec<Unit>,
     /// Whether the units have separate keys, and share the transaction only to save commits.
     pub(super) is_grouped: bool,
+    /// The cluster's feature level when the transaction started.
+    level: Level,
     deadline: Deadline,
     pub(super) phase: Phase,
     attempt: Attempt,
@@ -415,6 +415,7 @@ impl Txn {
     }
 
     pub(super) fn start(&mut self, cx: &mut Context<'_>) -> TxnResult {
+        self.level = cx.backend.level;
         if self.units.len() > 1 {
             // The mark must not expire while the keys are busy, since new units would then bypass their queues.
             self.units[0].contention.hot_keys.iter().for_each(|(key, _)| cx.contended.renew(cx.now, key));
@@ -446,7 +447,7 @@ impl Txn {
     fn round(&mut self, cx: &mut Context<'_>, mode: Mode, mut wants: Wants) -> Round {
         self.rounds += 1;
         self.attempt.began.get_or_insert(cx.now);
-        wants.is_timed = !wants.is_recheck && cx.backend.level.read().has(Feature::ExactDeadlines);
+        wants.is_timed = !wants.is_recheck && self.level.has(Feature::ExactDeadlines);
         wants.is_watch = wants.is_timed && matches!(self.units[0].kind, Kind::Watch);
         wants.is_look |= self.inputs.uses.is_recording();
         if self.may_follow(cx) {

@@ -174,8 +174,7 @@ impl CommitPipeline {
             }
             Select::Rank { index, .. } => *ahead = ahead.saturating_add(churn(*index)[1] as u32),
             Select::Preview => *ahead = ahead.saturating_add(churn(Index::Order)[1] as u32),
-            Select::Row { .. } | Select::Search { .. } | Select::Dates | Select::Fields | Select::Time(_) => {
-            }
+            Select::Row { .. } | Select::Search { .. } | Select::Fields => {}
         }
     }
 

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::cursor::Page;
-use haystack_client_core::data::{Answer, Request};
+use haystack_client_core::data::{Answer, Commit, Request};
 use haystack_commands::context::integer;
 use haystack_commands::context::pattern_too_long;
 use haystack_commands::glob;
@@ -18,11 +18,13 @@ use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, LogIndex, Slot};
 use haystack_wire::internal::unacked_queue;
+use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{
-    Action, Condition, Listed, Op, Query, Response, Test, Transaction, TypedEntry, Verdict,
+    Action, Condition, Listed, Op, Response, Test, Transaction, TypedEntry, Verdict,
 };
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::query::{List, Query};
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::SLOTS;
 use haystack_wire::sorted::SortedSet;
@@ -32,7 +34,7 @@ use super::bulk_wait::BulkWait;
 use super::cursors::{
     CURSOR_BITS, Cursors, DENSE_KEYS, Position, Search, cursor, is_landmark, slot_of_cursor,
 };
-use super::flush::Flusher;
+use super::flush::{FlushLatch, Flusher};
 use super::keyspace::Keyspace;
 use super::task::{Call, Io, Outcome};
 
@@ -105,8 +107,9 @@ pub(crate) struct Status {
     pub(crate) bytes: usize,
     /// The partitions that other daemons walk.
     pub(crate) skipped: SortedSet<GroupId>,
-    /// Whether the requests in flight each flush a whole partition.
+    /// Whether a flush has yet to reach its pages, and whether its client has given up on it by then.
     pub(crate) is_flushing: bool,
+    pub(crate) is_cancelled: bool,
     /// The time from which a scan returns what it has.
     pub(crate) late_from: Option<Instant>,
 }
@@ -182,9 +185,17 @@ impl Walk {
         }
     }
 
-    /// Makes a `KEYS` or `DBSIZE` give up if it cannot show one instant. It must then run in a transaction.
-    pub(crate) const fn require_atomicity(&mut self) {
-        self.is_atomic = matches!(self.goal, Goal::List | Goal::Count);
+    /// Makes a flush take a latch. A `KEYS` or `DBSIZE` gives up if it cannot show one instant, and must then run in a
+    /// transaction.
+    pub(crate) fn require_atomicity(&mut self, backend: &mut Backend) {
+        self.is_atomic = matches!(self.goal, Goal::List | Goal::Count) && backend.limits.policy().escalates;
+        if self.writes()
+            && self.is_for_flush
+            && backend.level.has(Feature::Reservations)
+            && !mutated!(self, FlushUnlatched)
+        {
+            self.flusher.latch = Some(FlushLatch::new(backend.rng.u64()));
+        }
     }
 
     /// Sets the most bytes that the names may count for.
@@ -281,23 +292,39 @@ impl Walk {
         self.writes() && self.count > 0 || self.flusher.has_written
     }
 
-    /// Reads the pages, and deletes their keys if the walk is a flush. A request that meets a split is made again.
     pub(crate) async fn run(&mut self, io: &Io) -> Result<(), Failure> {
-        if self.writes() && !self.is_of_scripts() {
-            let map = io.map().await?;
-            let own = map.partitions.iter().filter(|it| !self.status.read().skipped.contains(&it.group));
-            let slots = own.map(|partition| partition.slots()).collect();
-            self.status.write().is_flushing = true;
-            self.flusher.run(io, &self.keyspace, slots).await?;
-            self.status.write().is_flushing = false;
+        if !self.writes() || self.is_of_scripts() {
+            return self.read_pages(io).await;
         }
+        let result = self.flush_partitions(io).await;
+        self.flusher.latch.iter_mut().for_each(|latch| latch.release(io));
+        result
+    }
+
+    async fn flush_partitions(&mut self, io: &Io) -> Result<(), Failure> {
+        self.status.write().is_flushing = true;
+        if let Some(latch) = &mut self.flusher.latch {
+            latch.take(io, self.keyspace.scopes(), || self.status.read().is_cancelled).await?;
+        }
+        let map = io.map().await?;
+        let own = map.partitions.iter().filter(|it| !self.status.read().skipped.contains(&it.group));
+        let slots = own.map(|partition| partition.slots()).collect();
+        self.flusher.run(io, &self.keyspace, slots).await?;
+        self.status.write().is_flushing = false;
+        self.read_pages(io).await?;
+        let is_atomic = match &mut self.flusher.latch {
+            // No leader tests the latch for a page.
+            Some(latch) if self.count > 0 => latch.has_lasted(io).await?,
+            _ => !self.flusher.has_lost_latch || !self.flusher.has_several_entries(),
+        };
+        if is_atomic { Ok(()) } else { Err(Failure::Uncertain(None)) }
+    }
+
+    /// Reads the pages, and deletes their keys if the walk is a flush. A request that meets a split is made again.
+    async fn read_pages(&mut self, io: &Io) -> Result<(), Failure> {
         let mut previous = None;
-        while let Some(mut query) = self.next_query(&*io.map().await?) {
-            if self.is_for_flush
-                && let Query::List { slots, prefix, after, limit, .. } = query
-            {
-                query = Query::ListFlushable { slots, prefix, after, limit };
-            }
+        while let Some(query) = self.next_query(&*io.map().await?) {
+            self.flusher.latch.iter_mut().for_each(|latch| latch.renew(io));
             let start =
                 self.writes().then(|| (self.range, self.position.after.clone(), self.hidden_until.clone()));
             let slots = self.slots;
@@ -335,8 +362,9 @@ impl Walk {
         let conditions = tested.map(|key| Condition { key: key.clone(), test: Test::Flushable }).collect();
         let then = self.keys.drain(..).map(|key| Op { key, action: Action::Delete }).collect();
         self.bytes = 0;
-        let transaction = Transaction { conditions, then, ..Transaction::default() };
-        let answer = ask(io, Request::from(transaction), self.flushed_slot()).await?;
+        let mut commit = Commit::from(Transaction { conditions, then, ..Transaction::default() });
+        commit.options.latch = self.flusher.latch.as_ref().map(|latch| latch.id);
+        let answer = ask(io, commit.into(), self.flushed_slot()).await?;
         // After a split, the tested values must travel between the halves, and may be too large for that.
         Ok(matches!(answer, Answer::Executed { verdict: Verdict::Then(_), .. }))
     }
@@ -423,11 +451,8 @@ impl Walk {
             _ => PAGE_BYTES,
         } as u32;
         let after = self.hidden_until.clone().or_else(|| self.position.after.clone());
-        Some(if self.type_name.is_some() {
-            Query::ListTyped { slots, prefix, after, limit, values: false }
-        } else {
-            Query::List { slots, prefix, after, limit, values: false }
-        })
+        let list = List::of(slots, prefix, after, limit);
+        Some(Query::List(List { is_typed: self.type_name.is_some(), omits_locks: self.is_for_flush, ..list }))
     }
 
     /// Returns the log position of the page, if it has one.

@@ -15,10 +15,10 @@ use haystack_commands::buffer::{Entry, Needs, Sparse, Stored, WriteBuffer};
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::message::data::{Date, Expiry, Item, Moment, Observed, Response, TTL_MAX_MS, Wanted};
-use haystack_wire::message::fetch::{Hold, KeyRequest, Pinning, Selector};
-use haystack_wire::message::latch::HOLD_MAX_MS;
+use haystack_wire::message::fetch::{Fetch, HOLD_MAX_MS, Hold, Pinning, Selector, Times};
 use haystack_wire::message::patch::Parts;
 use haystack_wire::message::pipelining::placeholder;
+use haystack_wire::message::query::Query;
 use haystack_wire::message::rows::{Excerpt, SELECTIONS_MAX, Selection};
 use haystack_wire::slot::slot_of;
 use haystack_wire::unacked::unacked_tag;
@@ -45,6 +45,8 @@ pub(super) struct Seen {
     pub(super) at: LogIndex,
     /// The time from which the times to live of the key and its fields are measured, if the leader has told it.
     pub(super) moment: Option<Moment>,
+    /// Whether the absent key may be a queue with unacknowledged deliveries.
+    pub(super) is_emptied: bool,
     /// No log entry at or after this index had set the key when it was read.
     unset_from: LogIndex,
 }
@@ -109,6 +111,7 @@ impl Seen {
             self.collection = stored.map(Arc::new);
             self.unset_from = LogIndex(u64::MAX);
         }
+        self.is_emptied = self.item.is_none();
         self.writer = Some(txn);
         if let Some(own) = own {
             self.measure_from(own.time);
@@ -158,7 +161,7 @@ fn first_slot(backend: &Backend, key: &[u8]) -> Option<Slot> {
 
 /// The selections of the key with this index.
 fn selections_of(all: &[Selector], at: usize) -> &[Selector] {
-    let [start, end] = [at, at + 1].map(|bound| all.partition_point(|it| it.key() < Some(bound as u32)));
+    let [start, end] = [at, at + 1].map(|bound| all.partition_point(|it| it.key() < bound as u32));
     &all[start..end]
 }
 
@@ -166,11 +169,7 @@ fn selections_of(all: &[Selector], at: usize) -> &[Selector] {
 pub(super) fn release_latch<'a>(backend: &mut Backend, latch: u64, keys: impl Iterator<Item = &'a Bytes>) {
     let partitions: BTreeMap<_, _> = keys.map(|key| (first_slot(backend, key), key)).collect();
     for key in partitions.into_values().cloned() {
-        let _ = backend.client.submit(
-            backend.now,
-            Request::Keys(KeyRequest::Release { latch, key }),
-            backend.now + HOLD,
-        );
+        backend.notify(Request::Query(Query::Release { latch, key }), HOLD);
     }
 }
 
@@ -251,7 +250,7 @@ impl Wants {
 
     /// How many selectors a request for so many keys needs besides those of rows.
     fn further_selectors(&self, keys: usize) -> usize {
-        // The last two are `Selector::Look` or `Selector::Watch`, and `Selector::Dates` or `Selector::Moment`.
+        // Below feature level 10, two options of a read travel as selectors.
         self.pinnings.len().min(keys) + self.due_at.len().min(keys) + 2
     }
 
@@ -389,25 +388,25 @@ impl Round {
                 (0..).zip(&part).filter_map(|(key, at)| Some(Selector::DueAt(key, self.wants.due_at[*at]?)));
             selections.extend(due_at);
         }
-        if self.wants.is_watch {
-            selections.push(Selector::Watch);
-        } else if self.wants.is_look {
-            selections.push(Selector::Look);
-        }
-        selections.push(if self.wants.is_timed { Selector::Moment } else { Selector::Dates });
-        let keys = part.iter().map(|at| self.wants.keys[*at].clone()).collect();
-        let request = match mode {
-            Mode::Confirmed => Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections }),
-            Mode::Peek => Request::Keys(KeyRequest::Fetch { is_peek: true, keys, selections }),
+        let latch = match mode {
+            Mode::Confirmed | Mode::Peek => None,
             Mode::Latch { latch, lost } => {
                 let requests = backend.client.answer_time().smoothed() * 2 * (self.unsent.len() as u32 + 1);
                 let hold_ms = ((HOLD + requests).as_millis() << lost.min(8)).min(HOLD_MAX_MS.into()) as u32;
-                Request::Keys(KeyRequest::Take { latch, hold: Hold::Millis(hold_ms), keys, selections })
+                Some((latch, Hold::Millis(hold_ms)))
             }
-            Mode::Renewable { latch } => {
-                Request::Keys(KeyRequest::Take { latch, hold: Hold::Renewable, keys, selections })
-            }
+            Mode::Renewable { latch } => Some((latch, Hold::Renewable)),
         };
+        let request = Request::from(Fetch {
+            keys: part.iter().map(|at| self.wants.keys[*at].clone()).collect(),
+            selections,
+            is_plain: false,
+            is_peek: matches!(mode, Mode::Peek),
+            is_look: self.wants.is_look || self.wants.is_watch,
+            reserves: self.wants.is_watch,
+            times: if self.wants.is_timed { Times::Moment } else { Times::Dates },
+            latch,
+        });
         backend.submit(Owner::Part(self.reader, self.parts.len()), request, self.deadline);
         self.parts.push(part);
         self.last_part.clear();
@@ -429,8 +428,11 @@ impl Round {
             Ok(Answer::Response(Response::Fetched { at, keys, excerpts })) => {
                 self.store(&positions, (at, None), keys, excerpts)?
             }
-            Ok(Answer::Response(Response::Timed { moment, at, keys, excerpts })) => {
-                self.store(&positions, (at, Some(moment)), keys, excerpts)?
+            Ok(Answer::Response(Response::Timed { moment, at, keys, excerpts, emptied })) => {
+                self.store(&positions, (at, Some(moment)), keys, excerpts)?;
+                for position in emptied.into_iter().filter_map(|key| positions.get(key as usize)) {
+                    self.seen[*position].is_emptied = true;
+                }
             }
             Ok(Answer::Response(Response::TooLarge)) => match &mut self.pages {
                 Some(pages) if positions.len() > 1 => {
@@ -496,11 +498,7 @@ impl Round {
         // No transaction locks the tag of a slot's unacknowledged deliveries.
         let key = Bytes::copy_from_slice(&unacked_tag(slot_of(self.unanswered().next()?)));
         let keys = vec![Wanted { key, needs_value: false }];
-        Some(Request::Keys(KeyRequest::Fetch {
-            is_peek: matches!(self.mode, Mode::Peek),
-            keys,
-            selections: Vec::new(),
-        }))
+        Some(Fetch { is_peek: matches!(self.mode, Mode::Peek), ..Fetch::of(keys) }.into())
     }
 
     /// A key of a request in flight.

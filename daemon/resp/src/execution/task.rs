@@ -26,6 +26,10 @@ use super::backend::{Backend, Deadline, Failure, Owner, UncertainWrite, map_requ
 #[derive(Debug)]
 pub(crate) enum Call {
     Request(Request),
+    /// A request with a shorter timeout.
+    Brief(Request, Duration),
+    /// A request whose answer the task does not receive.
+    Notify(Request),
     /// Asks whether bulk work is making progress in the partition of this slot.
     Inquire(Slot),
     Resolve(UncertainWrite),
@@ -126,6 +130,10 @@ impl<T> Task<T> {
         for (tag, call) in std::mem::take(&mut self.io.write().calls) {
             match call {
                 Call::Request(request) => backend.submit(owner(tag), request, deadline),
+                Call::Brief(request, timeout) => {
+                    backend.submit(owner(tag), request, deadline.attempt.min(now + timeout))
+                }
+                Call::Notify(request) => backend.notify(request, backend.timeout),
                 Call::Inquire(slot) => backend.inquire(owner(tag), slot, now + backend.inquiry_time()),
                 Call::Resolve(write) => backend.resolve(owner(tag), write, deadline.attempt),
                 Call::Configure(change) => {

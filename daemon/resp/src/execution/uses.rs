@@ -1,6 +1,6 @@
 //! Tells leaders which keys were used, where the read that fetched them only looked.
 //!
-//! A leader counts a read of a value as a use of its key, unless the read has `Selector::Look`. An optimistic transaction
+//! A leader counts a read of a value as a use of its key, unless the read only looks. An optimistic transaction
 //! only looks if it serves a script, or any command that does not count as a use. The gateway then reports the used keys
 //! in a second read, for which no reply waits.
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client_core::data::Request;
 use haystack_wire::message::data::Wanted;
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::fetch::Fetch;
 
 use super::backend::Backend;
 
@@ -32,7 +32,7 @@ pub(super) fn report_uses<'a>(backend: &mut Backend, keys: impl IntoIterator<Ite
     let count = (REPORT_BYTES_MAX / longest).clamp(1, REPORT_KEYS_MAX);
     for keys in partitions.values().flat_map(|keys| keys.chunks(count)) {
         let keys = keys.iter().map(|key| Wanted { key: Bytes::clone(key), needs_value: false }).collect();
-        let peek = KeyRequest::Fetch { is_peek: true, keys, selections: Vec::new() };
-        let _ = backend.client.submit(backend.now, Request::Keys(peek), backend.now + REPORT_TIME);
+        let _ =
+            backend.client.submit(backend.now, Request::from(Fetch::peek(keys)), backend.now + REPORT_TIME);
     }
 }

@@ -21,7 +21,7 @@ use haystack_wire::slot::slot_of;
 
 use super::balance::Amount;
 use super::edits::move_sources;
-use super::times::{check_starts, start_of_change};
+use super::times::{check_level, needs_level_10};
 use super::{Admitted, Admitter, Request, cached_len, check_len, record_bytes};
 use crate::fields::Fields;
 use crate::keyspace::{Remotes, local_keys, remotes};
@@ -110,7 +110,7 @@ impl Admitter<'_> {
             // A decided transaction must be applied, so no size or memory limit refuses it here.
             Call::Finish { updates, unchanged, .. } => {
                 self.keys.rows.owns_all(updates.iter().map(|update| &update.key).chain(&unchanged))?;
-                check_starts(updates.iter().filter_map(|update| start_of_change(&update.change)), pending)?;
+                check_level(updates.iter().any(|update| needs_level_10(&update.change)), pending)?;
                 rows = updates.iter().map(|update| update.change.edited_rows()).sum();
                 let padded = updates.iter().filter_map(|update| match &update.change {
                     Change::Patch(patch) => Some(patch.growth),
@@ -158,8 +158,8 @@ impl Admitter<'_> {
         if let Some(answer) = self.known_answer(id, seq, ack_below)? {
             return Ok(answer);
         }
-        if self.keys.blocks_flush(flush) {
-            return Err(Refusal::Overloaded);
+        if let Some(key) = self.keys.blocks_flush(flush) {
+            return Ok(Admitted::Wait(key));
         }
         let growth = REPLY_OVERHEAD + 2 * RESULT_OVERHEAD;
         Ok(Admitted::Append(Admission { slot, session: Some(id), growth, ..Admission::default() }))
@@ -290,7 +290,7 @@ impl Admitter<'_> {
                 (Some(locked), Action::Get | Action::GetNonEmpty | Action::Touch(_)) => {
                     longest.max(locked.item.as_ref().map_or(0, |item| item.value.len() as u64))
                 }
-                (Some(_), Action::Delete) => {
+                (Some(_), Action::Delete | Action::Emptied(_)) => {
                     deleted += key.len() as u64;
                     0
                 }
@@ -439,12 +439,12 @@ impl Admitter<'_> {
         let mut overhead = Amount::default();
         for KeyChange { key, change, .. } in changes {
             match (remotes.get(key), &change) {
-                (Some(locked), Change::Delete) => {
+                (Some(locked), Change::Delete | Change::Emptied(_)) => {
                     let freed = locked.item.as_ref().map_or(0, |item| item.value.len() as u64);
                     cached = cached.saturating_sub(freed + RESULT_OVERHEAD);
                 }
                 (Some(_), _) => cached += (key.len() + change.encoded_len()) as u64,
-                (None, Change::Delete) => removed += self.held_by(key),
+                (None, Change::Delete | Change::Emptied(_)) => removed += self.held_by(key),
                 (None, Change::Put { value, .. }) => {
                     added += Amount::of_bytes(record_bytes(key, value));
                     removed += self.held_by(key);
@@ -541,6 +541,7 @@ fn written_value(action: &Action) -> Option<&[u8]> {
         | Action::Post { .. }
         | Action::Inspect
         | Action::Delete
+        | Action::Emptied(_)
         | Action::Expire(_)
         | Action::Touch(_) => None,
     }

@@ -30,8 +30,8 @@ fn is_well_formed(ops: &[Op]) -> bool {
     let mut replaced = BTreeSet::new();
     for Op { key, action } in ops.iter().filter(|op| !op.action.is_read()) {
         *writes.entry(key).or_default() += 1;
-        if matches!(action, Action::Put { .. } | Action::Delete)
-            || matches!(action, Action::Edit(edit) if edit.base == Base::Empty)
+        if matches!(action, Action::Put { .. } | Action::Delete | Action::Emptied(_))
+            || matches!(action, Action::Edit(edit) if edit.base.is_empty())
             || action.source().is_some()
         {
             replaced.insert(key);

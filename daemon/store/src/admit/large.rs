@@ -20,7 +20,7 @@ use haystack_wire::message::rows::{Base, Index};
 use haystack_wire::slot::slot_of;
 
 use super::edits::has_valid_indexes;
-use super::times::{check_starts, start_of_change};
+use super::times::{check_level, needs_level_10};
 use super::{Admitted, Admitter, check_len, record_bytes};
 use crate::limits::{RECORD_OVERHEAD, REPLY_OVERHEAD};
 use crate::pending::{Admission, Pending};
@@ -154,12 +154,12 @@ impl Admitter<'_> {
             return Err(Refusal::Malformed);
         }
         self.keys.owns_parts(parts)?;
-        let starts = pieces.clone().filter_map(|piece| match &piece.step {
-            Step::Change(change) => start_of_change(change),
-            Step::Fragment { target: Target::Value(expiry), .. } => expiry.start(),
-            _ => None,
-        });
-        check_starts(starts, pending)?;
+        let is_new = |piece: &Piece| match &piece.step {
+            Step::Change(change) => needs_level_10(change),
+            Step::Fragment { target: Target::Value(expiry), .. } => expiry.start().is_some(),
+            _ => false,
+        };
+        check_level(pieces.clone().any(is_new), pending)?;
         for Piece { key, step, .. } in pieces {
             self.check_step(key, step)?;
             admission.growth += key.len() as u64 + LOCK_BYTES;

@@ -1,10 +1,11 @@
-//! Admission control for leases, and for times to live with a [start](Expiry::start) of their own.
+//! Admission control for the writes of feature level 10: leases, times to live with a [start](Expiry::start) of their own, and
+//! changes that say what becomes of unacknowledged deliveries.
 
 use haystack_wire::layout::hash::expiry_of;
 use haystack_wire::level::Feature;
 use haystack_wire::message::client::{Decline, Refusal};
 use haystack_wire::message::data::{Action, Change, Condition, Expiry, Op, Test, Transaction};
-use haystack_wire::message::rows::{Edit, Index, Type};
+use haystack_wire::message::rows::{Base, Edit, Index, Type};
 
 use super::Admitter;
 use crate::keyspace::Remotes;
@@ -22,15 +23,22 @@ fn start_of_action(action: &Action) -> Option<u64> {
     if let Action::Edit(edit) = action { start_of_edit(edit) } else { action.expiry()?.start() }
 }
 
-pub(super) fn start_of_change(change: &Change) -> Option<u64> {
-    if let Change::Edit(edit) = change { start_of_edit(edit) } else { change.expiry()?.start() }
+pub(super) fn needs_level_10(change: &Change) -> bool {
+    match change {
+        Change::Emptied(_) => true,
+        Change::Edit(edit) => edit.base == Base::Deleted || start_of_edit(edit).is_some(),
+        _ => change.expiry().and_then(Expiry::start).is_some(),
+    }
 }
 
-/// Refuses all starts while replicas of the previous release may have to apply them. A gateway sends one only once the level
-/// has risen, which this leader will learn soon, so the refusal is one that clients retry.
-pub(super) fn check_starts(mut starts: impl Iterator<Item = u64>, pending: &Pending) -> Result<(), Refusal> {
-    let is_allowed = pending.level.has(Feature::ExactDeadlines) || starts.next().is_none();
-    if is_allowed { Ok(()) } else { Err(Refusal::Overloaded) }
+/// Refuses a write that needs level 10 while replicas of the previous release may have to apply it. A gateway sends one only once
+/// the level has risen, which this leader will learn soon, so the refusal is one that clients retry.
+pub(super) fn check_level(needs_level_10: bool, pending: &Pending) -> Result<(), Refusal> {
+    if needs_level_10 && !pending.level.has(Feature::ExactDeadlines) {
+        Err(Refusal::Overloaded)
+    } else {
+        Ok(())
+    }
 }
 
 impl Admitter<'_> {
@@ -48,10 +56,12 @@ impl Admitter<'_> {
             return Err(if is_known { Refusal::Malformed } else { Refusal::Overloaded });
         }
         for Op { key, action } in transaction.ops() {
-            let Some(start) = start_of_action(action) else { continue };
-            check_starts([start].into_iter(), pending)?;
+            let start = start_of_action(action);
+            let concerns_deliveries = matches!(action, Action::Emptied(_))
+                || matches!(action, Action::Edit(edit) if edit.base == Base::Deleted);
+            check_level(start.is_some() || concerns_deliveries, pending)?;
             // A deposed leader gave the client this time. If its host was paused, the time precedes the client's command.
-            if start < pending.term_start && !remotes.contains_key(key) {
+            if start.is_some_and(|start| start < pending.term_start) && !remotes.contains_key(key) {
                 return Err(Refusal::Declined(Decline::Guard));
             }
         }

@@ -37,7 +37,7 @@ impl Editor {
     /// Like [`Self::edit`], for rows in either form.
     pub(crate) fn edit_as(&mut self, rows: &mut Rows, key: &[u8], edit: &Edit, form: Form) {
         let kept =
-            Collections(rows).get(key).filter(|old| edit.base != Base::Empty && old.head.kind == edit.kind);
+            Collections(rows).get(key).filter(|old| !edit.base.is_empty() && old.head.kind == edit.kind);
         let mut collection = kept.unwrap_or_else(|| {
             self.retire(rows, key);
             self.create(rows, key, edit.kind)

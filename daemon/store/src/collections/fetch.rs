@@ -148,7 +148,6 @@ impl Reading<'_> {
                 ahead(Span { index, from, skip: skip.saturating_add(count), count: further });
             }
             Select::Search { from, skip, ref value } => self.search(from, skip, value, budget),
-            Select::Dates | Select::Time(_) => {}
             Select::Fields => {
                 let rows = self.fields(budget).unwrap_or_default();
                 self.found.push(Found::Fields(rows));

@@ -1,5 +1,7 @@
 //! Evaluates a transaction in its primary partition, and applies its local changes.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use haystack_wire::codec::{Encode as _, encode_whole};
 use haystack_wire::message::client::VALUE_LIMIT;
@@ -129,6 +131,7 @@ impl Keyspace {
         if written.filter(|len| *len <= COPIED_MAX).sum::<usize>() > TRANSACTION_BYTES_MAX {
             return too_large();
         }
+        let emptied = self.deleted_emptied_queues(transaction, &verdict, remotes, &changes);
         // The decision is the only record of a remote change until its participant has applied it.
         let updates = changes.extract_if(.., |it| remotes.contains_key(it.key)).map(
             |Planned { key, change, .. }| {
@@ -137,11 +140,17 @@ impl Keyspace {
             },
         );
         let mut decision = Decision { updates: updates.collect(), verdict };
+        decision.updates.extend(emptied.iter().filter_map(|key| {
+            Some(Update { key: (*key).clone(), lock: remotes.get(key)?.taken_at(), change: Change::Delete })
+        }));
         let len = decision.encoded_len();
         // This is the last way to fail, so it precedes every change: a transaction applies entirely or not at all.
         if len > VALUE_LIMIT && (len > TRANSACTION_BYTES_MAX || returns_long_value(&decision.verdict)) {
             return too_large();
         }
+        let deletions =
+            emptied.iter().filter(|key| !remotes.contains_key(key)).map(|key| (*key, &Change::Delete));
+        self.pass_on_all(changes.iter().map(|it| (it.key, &it.change)).chain(deletions));
         // An entry frees only the first collections that it replaces, so their order is part of the replicated state. It is
         // the order of the keys, except that released replicas go by the order of the operations in this case.
         if is_blind && changes.len() > AT_ONCE_COLLECTIONS_MIN && self.has_collections() && !self.is_timed() {
@@ -165,6 +174,28 @@ impl Keyspace {
             leases::renew(&mut self.rows, key, is_lock);
         }
         encode_whole(&decision)
+    }
+
+    /// The absent keys that a transaction deletes, and that have deliveries. Evaluating it yields no change for them.
+    #[inline]
+    fn deleted_emptied_queues<'t>(
+        &self,
+        transaction: &'t Transaction,
+        verdict: &Verdict,
+        remotes: &Remotes<'_>,
+        changes: &[Planned<'_>],
+    ) -> BTreeSet<&'t Bytes> {
+        let ops = match verdict {
+            _ if !self.passes_on || remotes.is_empty() && !self.has_collections() => return BTreeSet::new(),
+            Verdict::Then(_) => &transaction.then[..],
+            Verdict::Otherwise(_) => &transaction.otherwise,
+            Verdict::Failed(_) => &[],
+        };
+        let deleted = ops.iter().filter(|op| matches!(op.action, Action::Delete)).map(|op| &op.key);
+        deleted
+            .filter(|key| changes.binary_search_by_key(key, |it| it.key).is_err())
+            .filter(|key| remotes.get(key).map_or_else(|| self.has_deliveries(key), Locked::is_collection))
+            .collect()
     }
 
     /// Each key has one change, and no change affects another key's deadline, so the deadlines that were read stay current.

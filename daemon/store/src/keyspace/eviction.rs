@@ -144,6 +144,7 @@ impl Keyspace {
             for victim @ Victim { key, .. } in batch {
                 let deadline = self.free_if_expired(key);
                 if self.is_as_chosen(victim) {
+                    self.pass_on_all([(key, &Change::Delete)].into_iter());
                     self.change_found(key, deadline, &Change::Delete);
                     self.recorder.add_to_feed(&mut self.rows, Feed::Expiries, key, &EVICTED);
                     self.rows.stats.keys_evicted += 1;

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use haystack_instrument::mutation::mutate;
+use haystack_wire::message::caches::Scope;
 use haystack_wire::message::data::{Expiry, Feed, KEYS_MAX};
+use haystack_wire::message::flush::covers;
 
 use super::Keyspace;
 use crate::deadlines::{TIMER_HORIZON, set_expiry};
@@ -112,6 +114,14 @@ impl Keyspace {
             .take_while(move |row| leading_number(&row.key) <= time);
         let keys = due.take(UNCOUNTED_MAX).map(|row| Key::from(Table::Schedule.user_key(&row.key)));
         keys.filter(|key| !self.rows.is_flushed(key))
+    }
+
+    /// Whether a key in these scopes may have expired at `time` without being freed.
+    pub(super) fn may_have_expired(&self, scopes: &[Scope], time: u64) -> bool {
+        let due =
+            self.rows.table(Table::Schedule).iter(None).take_while(|row| leading_number(&row.key) <= time);
+        due.enumerate()
+            .any(|(at, row)| at == UNCOUNTED_MAX || covers(scopes, Table::Schedule.user_key(&row.key)))
     }
 
     pub(crate) fn advance_clock(&mut self, time: u64) {

@@ -82,17 +82,16 @@ impl Keyspace {
         all / self.rows.records().len().max(1) * self.rows.tombstones.keys()
     }
 
-    /// Whether a transaction has locked a key of the flush. This partition cannot tell whether it has committed, and
-    /// so whether its writes must be deleted or must stay.
-    pub(crate) fn blocks_flush(&self, flush: &Flush) -> bool {
-        mutate!(self.rows.limits, FlushIgnoresLocks => return false);
-        flush.scopes.iter().any(|scope| scopes::count(self.rows.table(Table::Locks), scope) > 0)
-            || self.unacked(Some(Table::Locks), flush).next().is_some()
+    /// A key of the flush that a transaction has locked. This partition cannot tell whether that has committed, and so whether
+    /// its writes must be deleted or must stay.
+    pub(crate) fn blocks_flush(&self, flush: &Flush) -> Option<Bytes> {
+        mutate!(self.rows.limits, FlushIgnoresLocks => return None);
+        self.locks().first_in(&flush.scopes)
     }
 
-    /// The records or locks of the deliveries that a flush deletes.
-    fn unacked(&self, table: Option<Table>, flush: &Flush) -> impl Iterator<Item = Record<'_>> {
-        self.rows.trees.get(table).range(UNACKED_PREFIX.as_bytes(), None).filter(|row| flush.covers(&row.key))
+    /// The records of the deliveries that a flush deletes.
+    fn unacked(&self, flush: &Flush) -> impl Iterator<Item = Record<'_>> {
+        self.rows.records().range(UNACKED_PREFIX.as_bytes(), None).filter(|row| flush.covers(&row.key))
     }
 
     /// The named locks that a flush spares in a scope, in key order. `None` if they are too many.
@@ -130,12 +129,11 @@ impl Keyspace {
             return Flush::verdict(slots, false);
         };
         if tombstones.keys() > self.rows.tombstones.keys() {
-            // Neither trackers nor blocked clients can be told which keys are gone.
-            self.rows.journal.iter_mut().for_each(|journal| journal.note_gap());
+            self.rows.note_flush();
         }
         self.rows.tombstones = tombstones;
         // Elements move between a queue and its deliveries, so both must go in the same entry.
-        for key in self.unacked(None, flush).map(|row| row.key).collect::<Vec<_>>() {
+        for key in self.unacked(flush).map(|row| row.key).collect::<Vec<_>>() {
             let deadline = self.free_if_expired(&key);
             self.change_found(&key, deadline, &Change::Delete);
         }

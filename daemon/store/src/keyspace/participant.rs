@@ -20,7 +20,7 @@ use crate::layout::LockRow;
 fn ends_deadline(change: &Change) -> bool {
     match change {
         Change::Put { expiry, .. } => *expiry != Expiry::Keep,
-        Change::Delete => true,
+        Change::Delete | Change::Emptied(_) => true,
         Change::Edit(_) | Change::Patch(_) | Change::Expire(_) | Change::Touch(_) => false,
     }
 }
@@ -49,6 +49,7 @@ impl Keyspace {
             return Outcome::Refused(Refusal::Overloaded);
         }
         self.prefetch_keys(keys.iter().map(|wanted| &wanted.key));
+        let may_have_deliveries = self.must_pass_on();
         let state = |wanted: &Wanted| {
             let (item, deadline) = self.item_and_deadline(&wanted.key, wanted.needs_value, self.rows.clock);
             let earlier_lock = has_locks.then(|| self.locks().lock_of(id, &wanted.key)).flatten();
@@ -60,7 +61,8 @@ impl Keyspace {
             };
             let is_empty =
                 wanted.needs_value && locked.item.as_ref().is_some_and(|item| item.value.is_empty());
-            if is_empty && self.collections().is_collection(&wanted.key) {
+            let is_emptied = may_have_deliveries && locked.item.is_none() && self.has_deliveries(&wanted.key);
+            if is_empty && self.collections().is_collection(&wanted.key) || is_emptied {
                 (locked.marked_as_collection(), deadline)
             } else {
                 (locked, deadline)
@@ -135,6 +137,7 @@ impl Keyspace {
             }
             changes.extend(applies.then_some((key, deadline, change)));
         }
+        self.pass_on_all(changes.iter().map(|(key, _, change)| (*key, *change)));
         // Rows are moved before any other change, which could delete their source.
         if changes.iter().any(|(_, _, change)| change.moved_from().is_some()) {
             self.move_contents(changes.iter().map(|(key, _, change)| (*key, *change)));

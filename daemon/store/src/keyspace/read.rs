@@ -6,6 +6,7 @@ use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::client::{Pair, Versioned};
 use haystack_wire::message::data::{Date, DueFields, Item, Listed, Observed};
+use haystack_wire::message::reservation::Reserved;
 use haystack_wire::message::tracking::CachedKey;
 
 use super::Keyspace;
@@ -119,7 +120,25 @@ impl Keyspace {
     pub fn absence(&self, key: &[u8]) -> Observed {
         mutate!(self.rows.limits, RemovalForgotten => return Observed::Absent { unset_from: LogIndex::ZERO });
         let expired = self.rows.records().get(key).map(|record| record.version.index + 1);
-        Observed::Absent { unset_from: self.rows.removals.bound(key).max(expired.unwrap_or_default()) }
+        Observed::Absent { unset_from: self.rows.reservations.bound(key).max(expired.unwrap_or_default()) }
+    }
+
+    /// Whether no applied entry has set the key at or after `since`.
+    pub fn is_unset_since(&self, key: &[u8], since: LogIndex) -> bool {
+        match self.observe(key, false, self.rows.clock) {
+            Observed::Present(item) => item.version.index < since,
+            Observed::Absent { unset_from } => unset_from <= since,
+        }
+    }
+
+    /// Whether a listing of a reserved scope is still right at `time`.
+    pub fn is_intact(&self, Reserved { slots, scope, since }: &Reserved, time: u64) -> bool {
+        let scopes = core::slice::from_ref(scope);
+        // The transaction that has locked a key may have committed, and a key expires without being written.
+        *slots == self.rows.slots()
+            && self.rows.reservations.has_scope(scope, *since)
+            && (self.locks().first_in(scopes).is_none() || mutated!(self.rows.limits, LockKeepsReservation))
+            && !self.may_have_expired(scopes, time)
     }
 
     /// A key's time to live, measured from `time`, and the date of its deadline if it was given as one.

@@ -10,7 +10,7 @@ use haystack_wire::message::large::{Cut, Expected, LARGE_ROW_LIMIT, Piece, SLICE
 use haystack_wire::message::rows::{Base, Edit, Index, Row, RowState, Type};
 use haystack_wire::slot::slot_of;
 
-use super::Keyspace;
+use super::{Fate, Keyspace};
 use crate::collections::Editor;
 use crate::collections::edit::Form;
 use crate::large::{Staged, keep_joined, take_joined};
@@ -150,6 +150,12 @@ impl Slice<'_> {
     fn apply_pieces(&mut self, pieces: &[Piece]) -> bool {
         self.keys.prefetch_locked(pieces.iter().map(|piece| &piece.key));
         for piece @ Piece { key, step, is_last, .. } in pieces {
+            if let Step::Change(change) = step
+                && self.keys.has_collections()
+                && self.holds(key)
+            {
+                self.keys.pass_on_all([(key, change)].into_iter());
+            }
             match step {
                 // An unlocked key has had its last piece in an earlier slice, and others may have written it since.
                 _ if !self.may_change(key) => {}
@@ -348,6 +354,9 @@ impl Slice<'_> {
         let (Some(to), Some(from)) = (self.collection(key), self.collection(source)) else { return true };
         if to.head.kind != from.head.kind || key == source {
             return true;
+        }
+        if let Some(fate) = Fate::of_move(source).filter(|_| self.keys.must_pass_on()) {
+            self.keys.pass_on(key, fate, |_| false);
         }
         if slot_of(key) == slot_of(source) {
             Editor::detach(&mut self.keys.rows, source, &from);

@@ -8,7 +8,7 @@ use haystack_wire::message::access::Principal;
 use haystack_wire::message::client::{
     BorrowedWrite, Command, Effect, Outcome, Refusal, SESSION_WINDOW, VALUE_LIMIT,
 };
-use haystack_wire::message::data::unstamp;
+use haystack_wire::message::data::{passes_on, unstamp};
 
 use super::Store;
 use crate::overlays::Overlays;
@@ -59,8 +59,11 @@ impl Store {
 
     /// Applies a stamped entry or a session command. Returns `None` if it cannot be decoded.
     fn apply_other(&mut self, index: LogIndex, body: &[u8]) -> Option<Outcome> {
-        if let Some((time, body)) = unstamp(body) {
-            return self.apply_stamped(index, time, body);
+        if let Some((time, command)) = unstamp(body) {
+            self.keys.passes_on = passes_on(body);
+            let outcome = self.apply_stamped(index, time, command);
+            self.keys.passes_on = false;
+            return outcome;
         }
         Some(match decode_whole(&Bytes::copy_from_slice(body), "command").ok()? {
             Command::Write { .. } => return None,

@@ -16,7 +16,7 @@ use haystack_wire::slot::slot_of;
 
 use super::Store;
 use crate::deadlines::set_expiry;
-use crate::keyspace::{Remotes, local_keys, remotes};
+use crate::keyspace::{Fate, Remotes, local_keys, remotes};
 use crate::leases;
 use crate::replies::{Answer, CachedReply};
 use crate::sessions::{Window, updates_of, window};
@@ -124,6 +124,9 @@ impl Store {
         if let Outcome::Applied { at, effect } = &outcome
             && *at == self.keys.rows.current_version()
         {
+            if matches!(effect, Effect::Deleted { .. }) && self.keys.must_pass_on() {
+                self.keys.pass_on(key, Fate::Delete, |_| false);
+            }
             let happened = match (effect, write.change) {
                 (Effect::Written, BorrowedChange::Put { value, .. } | BorrowedChange::Cas { value, .. }) => {
                     Happened::Put(value)
@@ -181,7 +184,7 @@ impl Store {
         mutate!(self.limits(), FlushedTwice if self.has_reply(id, seq) => self.keys.flush(flush));
         match self.check_number(id, seq, ack_below, flush.slot) {
             Err(outcome) => outcome,
-            Ok(_) if self.keys.blocks_flush(flush) => Outcome::Refused(Refusal::Overloaded),
+            Ok(_) if self.keys.blocks_flush(flush).is_some() => Outcome::Refused(Refusal::Overloaded),
             Ok(number) => {
                 let verdict = self.keys.flush(flush);
                 self.cache_decision(number, local_decision(verdict))

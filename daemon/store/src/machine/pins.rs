@@ -1,27 +1,32 @@
-//! Pins the collections that a leader's clients read in many requests.
+//! What a leader keeps for its readers: the collections that they read in many requests, and their reservations.
 
 use bytes::Bytes;
 use haystack_wire::ids::LogIndex;
+use haystack_wire::message::caches::Scope;
 use haystack_wire::message::data::{Observed, Wanted};
 use haystack_wire::message::fetch::{Pinning, Selector};
 
 use super::Store;
 
 impl Store {
-    /// Keeps an exact account of the removals of those of these keys that are absent.
-    fn watch_absent(&mut self, keys: &[Wanted]) {
+    /// Reserves those of these keys that are absent. The others have versions.
+    pub fn reserve_keys(&mut self, keys: &[Wanted]) {
         for Wanted { key, .. } in keys {
             if self.keys.item(key, false, self.clock()).is_none() {
-                self.keys.rows.removals.watch(key);
+                self.keys.rows.reservations.reserve_key(key);
             }
         }
     }
 
+    /// Reserves scopes, and returns the position at which the reservation begins.
+    pub fn reserve_scopes(&mut self, scopes: &[Scope]) -> LogIndex {
+        let applied = self.applied();
+        scopes.iter().for_each(|scope| self.keys.rows.reservations.reserve_scope(scope, applied));
+        applied
+    }
+
     /// Pins and renews what a read has asked for. Call this right after answering it, at the same `time`.
     pub fn pin(&mut self, keys: &[Wanted], selections: &[Selector], time: u64) {
-        if selections.contains(&Selector::Watch) {
-            self.watch_absent(keys);
-        }
         for selector in selections {
             let Selector::Pin(at, pinning) = *selector else { continue };
             let Some(Wanted { key, .. }) = keys.get(at as usize) else { continue };
@@ -43,8 +48,9 @@ impl Store {
         self.keys.rows.overlays.pins.has(key, index)
     }
 
-    /// Ends the pins that are no longer read. Call this a few times a second.
+    /// Ends the pins that are no longer read, and old reservations of scopes. Call this a few times a second.
     pub fn expire_pins(&mut self) {
         self.keys.rows.overlays.pins.handle_tick();
+        self.keys.rows.reservations.handle_tick();
     }
 }

@@ -111,7 +111,7 @@ impl Rows {
             trees,
             tombstones,
             named_locks,
-            removals: self.removals.clone(),
+            reservations: self.reservations.clone(),
             tears: self.tears.clone(),
             digest: Digest::new(new, at, self.last).with(moved),
             overlays: Overlays::default(),
@@ -129,8 +129,8 @@ impl Rows {
             caches.tally = Caches::new(&caches.rulebook).tally;
         }
         self.last = last;
-        self.removals.shrink_to(self.slots());
-        half.removals.shrink_to(half.slots());
+        self.reservations.shrink_to(self.slots());
+        half.reservations.shrink_to(half.slots());
         Some(half)
     }
 }

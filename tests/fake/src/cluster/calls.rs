@@ -6,8 +6,10 @@ use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::{Epoch, GroupId, LogIndex, Version};
 use haystack_wire::message::client::{Outcome, Refusal, Versioned};
 use haystack_wire::message::data::{
-    Call, Change, Decision, Item, Listed, Locked, Query, Remote, Response, Update, Wanted,
+    Call, Change, Decision, Item, Listed, Locked, Remote, Response, Update, Wanted,
 };
+use haystack_wire::message::fetch::Fetch;
+use haystack_wire::message::query::{List, Query, Watch};
 use haystack_wire::slot::slot_of;
 
 use super::GroupState;
@@ -25,7 +27,7 @@ impl GroupState {
     fn change(&mut self, key: &Bytes, change: Change, version: Version) {
         match change {
             Change::Put { value, .. } => drop(self.data.insert(key.clone(), Versioned { value, version })),
-            Change::Delete => drop(self.data.remove(key)),
+            Change::Delete | Change::Emptied(_) => drop(self.data.remove(key)),
             Change::Expire(_) | Change::Edit(_) | Change::Patch(_) | Change::Touch(_) => {}
         }
     }
@@ -103,17 +105,20 @@ impl GroupState {
     pub fn query(&self, epoch: Epoch, query: Query) -> Result<Outcome, Refusal> {
         let at = LogIndex(self.len);
         match query {
-            Query::Read { keys } => {
+            Query::Fetch(Fetch { keys, .. }) => {
                 self.check_owned(epoch, keys.iter().map(|wanted| &wanted.key))?;
                 Ok(Response::Items { at, items: keys.iter().map(|wanted| self.item(&wanted.key)).collect() }
                     .into())
             }
-            Query::List { slots, .. } | Query::Watch { slots, .. }
+            Query::Release { .. } | Query::Progress(_) => {
+                Ok(Response::Items { at, items: Vec::new() }.into())
+            }
+            Query::List(List { slots, .. }) | Query::Watch(Watch { slots, .. })
                 if self.slots != (slots.first..=slots.last) =>
             {
                 Err(Refusal::WrongGroup { slot: slots.last, epoch })
             }
-            Query::List { prefix, after, limit, .. } => {
+            Query::List(List { prefix, after, limit, is_typed: false, omits_locks: false, .. }) => {
                 let is_wanted = |key: &&Bytes| key.starts_with(&prefix) && Some(*key) > after.as_ref();
                 let mut keys = self.data.keys().filter(is_wanted).peekable();
                 let mut entries = Vec::new();
@@ -125,19 +130,10 @@ impl GroupState {
                 }
                 Ok(Response::Page { at, entries, more: keys.peek().is_some() }.into())
             }
-            Query::Observe { .. }
-            | Query::Wait { .. }
-            | Query::AwaitRelease { .. }
-            | Query::AwaitTurn { .. }
-            | Query::IdleTime(_)
-            | Query::Count { .. }
-            | Query::ListTyped { .. }
-            | Query::ListFlushable { .. }
-            | Query::ChangesTyped { .. }
-            | Query::Owner(_)
-            | Query::WatchWhole { .. }
-            | Query::Census { .. } => Err(Refusal::Malformed),
-            Query::Watch { .. } => Ok(Response::Changes { next: at, events: Vec::new() }.into()),
+            Query::Watch(Watch { is_typed: false, is_whole: false, .. }) => {
+                Ok(Response::Changes { next: at, events: Vec::new() }.into())
+            }
+            _ => Err(Refusal::Malformed),
         }
     }
 }

@@ -3,10 +3,12 @@
 mod blind_write;
 mod calls;
 pub(crate) mod collections;
+mod deliveries;
 mod fields;
 mod flush;
 pub(crate) mod large;
 mod leases;
+pub(crate) mod listings;
 pub(crate) mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +22,7 @@ use haystack_wire::message::client::{
     Command, Effect, Expect, Outcome, Refusal, SESSION_WINDOW, Versioned, Write,
 };
 use haystack_wire::message::data::{
-    Call, Change, EventKind, Expiry, Kind, Remote, Transaction, TransactionId, Verdict, unstamp,
+    Call, Change, EventKind, Expiry, Kind, Remote, Transaction, TransactionId, Verdict, passes_on, unstamp,
 };
 use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::{Number, Receipt};
@@ -108,6 +110,10 @@ pub(crate) struct Rare {
     pub(crate) largest_expiry: u64,
     pub(crate) keys_evicted: u64,
     pub(crate) keys_flushed: u64,
+    /// Keys of unacknowledged deliveries that have changed with their queues.
+    pub(crate) deliveries_changed: u64,
+    /// Ordinary commits that have stored a listing.
+    pub(crate) listings_guarded: u64,
     /// Blind writes that changed their key.
     pub(crate) blind_writes: u64,
     /// Collections that a rename has moved to another slot, and strings that it has moved to another key.
@@ -152,6 +158,15 @@ pub(crate) struct Commit {
     pub(crate) changes: Vec<(Bytes, Change)>,
 }
 
+impl Commit {
+    /// The checkers need not tell a deleted collection from an emptied one.
+    fn now(changes: impl IntoIterator<Item = (Bytes, Change)>) -> Self {
+        let plain =
+            |(key, change)| (key, if matches!(change, Change::Emptied(_)) { Change::Delete } else { change });
+        Self { time: crate::clock::time(), changes: changes.into_iter().map(plain).collect() }
+    }
+}
+
 /// A key that a log entry has evicted.
 #[derive(Debug)]
 pub(crate) struct Eviction {
@@ -181,6 +196,8 @@ pub(crate) struct Model {
     keys: BTreeMap<Bytes, Vec<Changed>>,
     /// The highest entry timestamp, in microseconds.
     clock: u64,
+    /// Whether the last entry passes its changes on to deliveries.
+    passes_on: bool,
     deadlines: BTreeMap<Bytes, u64>,
     leases: BTreeMap<Bytes, leases::Lease>,
     collections: BTreeMap<Bytes, collections::Collection>,
@@ -218,6 +235,7 @@ impl Model {
             len: 0,
             keys: BTreeMap::new(),
             clock: 0,
+            passes_on: false,
             deadlines: BTreeMap::new(),
             leases: BTreeMap::new(),
             collections: BTreeMap::new(),
@@ -322,7 +340,7 @@ impl Model {
     /// Takes the changes made by the last entry.
     pub(crate) fn take_commit(&mut self) -> Option<Commit> {
         let changes = std::mem::take(&mut self.committed);
-        (!changes.is_empty()).then(|| Commit { time: crate::clock::time(), changes })
+        (!changes.is_empty()).then(|| Commit::now(changes))
     }
 
     /// Applies the next entry.
@@ -330,6 +348,7 @@ impl Model {
         let index = self.len;
         self.len += 1;
         let (time, body) = unstamp(entry).unwrap_or((0, entry));
+        self.passes_on = passes_on(entry);
         let body = entry.slice_ref(body);
         if !self.leases.is_empty() && matches!(decode_whole(&body, "call"), Ok(Call::Resume { .. })) {
             self.resume_leases(time);
@@ -489,7 +508,7 @@ impl Model {
             _ => unlisted_variant(),
         };
         let change = value.map_or(Change::Delete, |value| Change::Put { value, expiry: Expiry::Never });
-        self.change(index, key, &change);
+        self.change_all(index, &[(key, change.clone())]);
         self.committed.push((key.clone(), change));
         effect
     }

@@ -96,6 +96,7 @@ impl ReferenceLog {
                 EntryKind::StopSign => self.model.pass(),
                 EntryKind::Command if group != GroupId::DIRECTORY => {
                     self.model.apply(&entry.body);
+                    self.model.check_listing(index)?;
                     self.model.follow_large_locks(index.0, &entry.large_locks)?;
                     self.model.follow_locked_deadlines(&entry.locked_deadlines);
                 }

@@ -12,7 +12,7 @@ use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::{Scored, sortable};
 use haystack_wire::message::data::{Action, Change, Expiry, Feed, Observed, Response, Wanted};
-use haystack_wire::message::fetch::{KeyRequest, Selector};
+use haystack_wire::message::fetch::{Fetch, Selector};
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::rows::{Base, Edit, End, Found, Index, RowState, Select, Selection, Type};
 use haystack_wire::slot::{SLOTS, slot_of};
@@ -53,15 +53,16 @@ pub(crate) struct Stored {
 /// Reads a key with all its rows, and checks that one commit wrote all of it. Returns `None` if the read fails.
 pub(crate) async fn read(io: &mut Io, key: &Bytes, is_peek: bool) -> Result<Option<Stored>, Violation> {
     let all = |index| Select::Range { index, from: End::Front, skip: 0, count: PLACES };
-    let fetch = KeyRequest::Fetch {
+    let fetch = Fetch {
         is_peek,
         keys: vec![Wanted { key: key.clone(), needs_value: true }],
         selections: Index::ALL
             .map(|index| Selector::Rows(Selection { key: 0, select: all(index), ahead: 0 }))
             .into(),
+        ..Fetch::default()
     };
     let timeout = io.timeout();
-    let Ok(Answer::Response(response)) = io.ask(data::Request::Keys(fetch), timeout).await else {
+    let Ok(Answer::Response(response)) = io.ask(data::Request::from(fetch), timeout).await else {
         return Ok(None);
     };
     let (at, mut keys, mut excerpts) = match response {

@@ -7,8 +7,10 @@ use haystack_client::core::data::Request;
 use haystack_client::core::{Answer, Completion};
 use haystack_wire::codec::encode_whole;
 use haystack_wire::message::client::{Pair, Versioned};
-use haystack_wire::message::data::{Item, Observed, OpResult, Query, Response, Transaction, Verdict};
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::data::{Item, Observed, OpResult, Response, Transaction, Verdict};
+use haystack_wire::message::fetch::Fetch;
+use haystack_wire::message::query::List;
+use haystack_wire::message::query::Query;
 
 use super::calls::{self, Call, Outcome};
 use crate::check::model::transaction::evaluate;
@@ -52,7 +54,15 @@ pub(super) fn check(who: &str, references: &mut ReferenceLogs, asked: &Request, 
             );
         }
         (
-            Request::Query(Query::List { prefix, after, values, .. }),
+            Request::Query(Query::List(List {
+                prefix,
+                after,
+                values,
+                is_typed: false,
+                omits_locks: false,
+                is_of_emptied: false,
+                ..
+            })),
             Ok(Answer::Response(Response::Page { at, entries, more })),
         ) => {
             let model = &references.group(told.group).model;
@@ -73,7 +83,7 @@ pub(super) fn check(who: &str, references: &mut ReferenceLogs, asked: &Request, 
             );
         }
         (
-            Request::Keys(KeyRequest::Fetch { keys: wanted, .. }),
+            Request::Query(Query::Fetch(Fetch { keys: wanted, .. })),
             Ok(Answer::Response(Response::Observed { at, keys } | Response::Fetched { at, keys, .. })),
         ) => {
             for (wanted, observed) in wanted.iter().zip(keys) {

@@ -1,6 +1,7 @@
 //! Clients that write keys and flush them, in a database of one slot and under a prefix that spans all partitions.
 //!
-//! A key must be gone after a flush that began after its write, and must stay unless a flush may have followed the write.
+//! A key must be gone after a flush that began after its write, and must stay unless a flush may have followed the write. The
+//! keys of one write go together.
 
 use bytes::Bytes;
 use haystack_core::store::{Listing, Store};
@@ -18,6 +19,8 @@ use crate::operations::locks;
 
 const DATABASES: [u8; 2] = [0, 7];
 const BALLAST_BYTES_MAX: u64 = 16 << 10;
+/// How often in one think time a client looks whether a flush is running.
+const PACE: u64 = 16;
 const PASSWORD: &str = "secret";
 /// Commands that create the keys `@a` and `@b`, whether or not they exist.
 const WRITES: [&[&str]; 4] = [
@@ -95,6 +98,38 @@ pub(super) async fn work(mut io: Connection) -> Check {
     Ok(())
 }
 
+/// Repeats a write of several keys while other clients flush, and reads them together in between.
+pub(super) async fn look_for_tears(mut io: Connection) -> Check {
+    let prefix = format!("flushed/{}/", io.dice.u64());
+    let write = WRITES[0][0].replace('@', &prefix);
+    let keys = Vec::from_iter(write.split(' ').skip(1).step_by(2));
+    let mut start = io.now();
+    while io.sleep(io.settings.think / PACE).await {
+        if !io.ledger().flushes.is_running() {
+            continue;
+        }
+        let reply = io.ask(vec![command(&format!("EXISTS {}", keys.join(" ")))]).await?;
+        if fate(&reply)? == WriteOutcome::Applied && ![0, keys.len() as i64].contains(&number(&reply)?) {
+            let mut ledger = io.ledger();
+            if !keys.iter().any(|key| ledger.evicted.contains(key.as_bytes())) {
+                ledger.flushes.note_tear(Span { start, end: io.now() });
+            }
+        }
+        let sent = io.now();
+        if io.dice.coin() && fate(&io.ask(vec![command(&write)]).await?)? == WriteOutcome::Applied {
+            start = sent;
+        }
+    }
+    Ok(())
+}
+
+/// Flushes from a connection of the default user.
+pub(super) async fn flush_as_guest(io: &mut Connection, database: u8) -> Check {
+    log_in(io, "flusher").await?;
+    flush(io, database, &mut Vec::new()).await?;
+    log_in(io, "default").await
+}
+
 async fn flush(io: &mut Connection, database: u8, uncertain: &mut Vec<usize>) -> Check {
     let (name, only) = if io.dice.coin() { ("FLUSHDB", Some(database)) } else { ("FLUSHALL", None) };
     let mode = ["", " SYNC", " ASYNC"][io.dice.index(3)];
@@ -102,6 +137,7 @@ async fn flush(io: &mut Connection, database: u8, uncertain: &mut Vec<usize>) ->
     let line = format!("{name}{mode}");
     let commands = if io.dice.chance(250_000) { transaction([line]) } else { vec![command(&line)] };
     let reply = io.ask(commands).await?;
+    io.ledger().flushes.note_reply();
     match fate(&reply)? {
         WriteOutcome::Unknown => uncertain.push(id),
         outcome => io.ledger().flushes.end(id, outcome, io.now()),

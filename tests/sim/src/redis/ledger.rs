@@ -12,6 +12,7 @@ use super::histories::{
     caches, changes, dependencies, flushes, functions, groups, listings, messages, models, queues, wakeups,
 };
 use super::sightings::{Life, Sighting};
+use crate::Feature;
 use crate::check::excuses::Excuses;
 use crate::check::model::{Commit, Eviction};
 use crate::check::references::ReferenceLogs;
@@ -216,6 +217,11 @@ impl Ledger {
             life.check(scenario, observed, excuses, is_evicted)?;
         }
         self.sightings.iter().try_for_each(|sighting| sighting.check(excuses))
+    }
+
+    /// Flushes are atomic from feature level 10 on.
+    pub(crate) fn check_flushes(&self, scenario: &Scenario) -> Check {
+        if scenario.features.contains(&Feature::Upgrade) { Ok(()) } else { self.flushes.check_tears() }
     }
 
     pub(crate) fn check(&self) -> Check {

@@ -24,7 +24,7 @@ const BURST_WRITES_MAX: u64 = 6;
 const MSET_KEYS_MAX: u64 = TINY_KEYS_MAX + 1;
 
 /// Waits for the next burst, and returns whether the workload should continue.
-async fn await_burst(io: &mut Connection) -> bool {
+pub(super) async fn await_burst(io: &mut Connection) -> bool {
     let now = io.now();
     let delay = io.dice.magnitude(1, io.settings.think / 4);
     io.sleep((now + 1).next_multiple_of(BURST_PERIOD * io.settings.think) + delay - now).await

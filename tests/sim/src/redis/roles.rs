@@ -5,7 +5,7 @@ use std::pin::Pin;
 use super::connection::Connection;
 use super::{
     Gateways, caches, changes, deadlines, dependencies, fields, flushes, functions, groups, listings,
-    lock_flushes, messages, models, notifications, policies, queues, wakeups, workloads,
+    lock_flushes, messages, models, notifications, policies, queues, reservations, wakeups, workloads,
 };
 use crate::check::Check;
 use crate::scenario::gateways::Workload;
@@ -45,7 +45,9 @@ pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<>
         Workload::Wakeups => roles![wakeups::wait, wakeups::wake],
         Workload::Messages => roles![messages::subscribe, messages::publish],
         Workload::Caches => roles![caches::read, caches::write],
-        Workload::Listings => roles![listings::list, listings::write, listings::list],
+        Workload::Listings => {
+            roles![listings::list, listings::write, listings::list, reservations::list, reservations::write]
+        }
         Workload::Fields => {
             [roles![fields::work].repeat(connections.div_ceil(2)), roles![deadlines::work].to_vec()].concat()
         }
@@ -57,7 +59,7 @@ pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<>
             roles![functions::change, functions::call, functions::call].repeat(settings.has_functions.into()),
         )
         .chain(roles![policies::work].repeat(settings.sets_policies.into()))
-        .chain(roles![flushes::work, flushes::work].repeat(settings.flushes.into()))
+        .chain(roles![flushes::work, flushes::work, flushes::look_for_tears].repeat(settings.flushes.into()))
         .chain(roles![lock_flushes::work, lock_flushes::hold].repeat(settings.flushes.into()))
 }
 

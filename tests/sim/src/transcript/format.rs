@@ -211,6 +211,7 @@ fn server_message(message: ServerMessage) -> String {
     match message {
         ServerMessage::Reply(reply) => format!("Reply {}", reply.id),
         ServerMessage::TakesVotes(takes_votes) => format!("TakesVotes {takes_votes}"),
+        ServerMessage::Level(level) => format!("Level {level}"),
         ServerMessage::Map { .. } => "Map".to_owned(),
         ServerMessage::Admin { .. } => "Admin".to_owned(),
         ServerMessage::Details(_) => "Details".to_owned(),

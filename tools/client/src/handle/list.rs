@@ -153,6 +153,10 @@ impl Client {
     /// Like [`list`](Self::list), with options.
     pub fn list_with(&self, options: ListOptions) -> List {
         let lister = Lister::typed(options.prefix.clone(), options.after.clone(), options.values);
+        self.start_list(lister, options)
+    }
+
+    fn start_list(&self, lister: Lister, options: ListOptions) -> List {
         let task = Owned::start(&self.shared, lister, self.timeout, None);
         List { task, options, listener: None, has_ended: false }
     }
@@ -175,8 +179,30 @@ impl Client {
         prefix: impl AsRef<[u8]>,
         mut progress: impl FnMut(u64) -> ControlFlow<()>,
     ) -> Result<u64, ClientError> {
-        let mut list = self.list_with(ListOptions::prefix(prefix).keys_only());
+        let options = ListOptions::prefix(prefix).keys_only();
         let mut deleted = 0;
+        if self
+            .delete_listed(self.list_with(options.clone()), &mut deleted, &mut progress)
+            .await?
+            .is_continue()
+        {
+            // A queue whose jobs are all being worked on is an absent key, to which they could still return.
+            let emptied = self.start_list(Lister::of_emptied(options.prefix.clone()), options);
+            match self.delete_listed(emptied, &mut deleted, &mut progress).await {
+                // A daemon of release 0.7.0 cannot list them.
+                Ok(_) | Err(ClientError::FeatureLevel) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(deleted)
+    }
+
+    async fn delete_listed(
+        &self,
+        mut list: List,
+        deleted: &mut u64,
+        progress: &mut impl FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, ClientError> {
         loop {
             let mut keys = Vec::new();
             let mut bytes = 0;
@@ -189,7 +215,7 @@ impl Client {
                 keys.push(key);
             }
             if keys.is_empty() {
-                return Ok(deleted);
+                return Ok(ControlFlow::Continue(()));
             }
             // Each transaction stays within one partition, so that it takes no locks.
             let map = self.map().await?;
@@ -202,9 +228,9 @@ impl Client {
             for txn in txns {
                 let results = self.txn(txn).await?.results;
                 let existed = |result: &&OpResult| matches!(result, OpResult::Done { previous: Some(_) });
-                deleted += results.iter().filter(existed).count() as u64;
-                if progress(deleted).is_break() {
-                    return Ok(deleted);
+                *deleted += results.iter().filter(existed).count() as u64;
+                if progress(*deleted).is_break() {
+                    return Ok(ControlFlow::Break(()));
                 }
             }
         }

@@ -14,7 +14,8 @@ use haystack_client::{Connection, Error, Usage, Version};
 use haystack_wire::layout::hash;
 use haystack_wire::layout::part::{PART_BYTES_MAX, PART_ROWS_MAX, Part, copied_indexes, copied_subkey};
 use haystack_wire::message::data::{Item, Listed, Observed, Response, UNCOMMITTED, Wanted};
-use haystack_wire::message::fetch::{KeyRequest, Selector};
+use haystack_wire::message::fetch::Times;
+use haystack_wire::message::fetch::{Fetch, Selector};
 use haystack_wire::message::rows::{End, Excerpt, Found, Head, Index, Row, Select, Selection, Type};
 use haystack_wire::named_lock;
 use haystack_wire::slot::slot_of;
@@ -158,7 +159,7 @@ pub(crate) fn find_locks(connection: &mut Connection, keys: &[Bytes]) -> Result<
 fn fetch_heads(connection: &mut Connection, keys: &[Bytes]) -> Result<Vec<State>, Error> {
     fetch_with(connection, keys.iter(), |positions| {
         let keys = positions.iter().map(|at| Wanted { key: keys[*at].clone(), needs_value: false }).collect();
-        Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: vec![Selector::Look] })
+        Fetch { is_look: true, ..Fetch::of(keys) }.into()
     })
 }
 
@@ -277,7 +278,7 @@ fn fetch_with<'a>(
 
 fn request<'a>(wanted: impl Iterator<Item = (&'a Bytes, Option<&'a Head>)>) -> Request {
     let mut keys = Vec::new();
-    let mut selections = vec![Selector::Look];
+    let mut selections = Vec::new();
     for (key, head) in wanted {
         for &index in head.map_or(&[][..], fetched_indexes) {
             let select = Select::Range { index, from: End::Front, skip: 0, count: PART_ROWS_MAX as u64 };
@@ -285,8 +286,7 @@ fn request<'a>(wanted: impl Iterator<Item = (&'a Bytes, Option<&'a Head>)>) -> R
         }
         keys.push(Wanted { key: key.clone(), needs_value: true });
     }
-    selections.push(Selector::Dates);
-    Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections })
+    Fetch { selections, is_look: true, times: Times::Dates, ..Fetch::of(keys) }.into()
 }
 
 /// The states of the keys of one fetch. There are none if the keys must be read one at a time.

@@ -8,7 +8,9 @@ use haystack_client::core::data::{Answer, Request};
 use haystack_client::{Connection, Error, SlotRange, Usage, Version, Wait};
 use haystack_wire::database::{DRAFT_PREFIX, Database};
 use haystack_wire::ids::{LogIndex, Slot};
-use haystack_wire::message::data::{Event, Feed, Pattern, Query, Response};
+use haystack_wire::message::data::{Event, Feed, Pattern, Response};
+use haystack_wire::message::query::List;
+use haystack_wire::message::query::Query;
 use haystack_wire::slot::slot_of;
 
 use super::databases::Size;
@@ -131,7 +133,7 @@ fn log_ends(
     let ranges = BTreeMap::from_iter(partitions.map(|slots| (slots.first, slots)));
     // No key has this prefix.
     let prefix = Bytes::from(format!("{DRAFT_PREFIX}-"));
-    let list = |&slots| Query::List { slots, prefix: prefix.clone(), after: None, limit: 1, values: false };
+    let list = |&slots| Query::List(List::of(slots, prefix.clone(), None, 1));
     let end = |(first, response): (&Slot, Response)| match response {
         Response::Page { at, .. } => Ok((*first, at)),
         other => Err(unexpected(&other)),

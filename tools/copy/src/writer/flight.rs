@@ -17,7 +17,7 @@ use haystack_wire::layout::part::Part;
 use haystack_wire::message::data::{
     Action, Condition, Expiry, OpResult, Response, Test, Transaction, Verdict, Wanted,
 };
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::fetch::Fetch;
 use haystack_wire::message::rows::Base;
 
 use super::draft::{self, Draft};
@@ -120,7 +120,7 @@ impl<'a> Flight<'a> {
             (Some(ticket), _) => return Request::Resolve(ticket, Form::Plain),
             _ if let Some(draft) = self.checked_draft() => {
                 let keys = vec![Wanted { key: draft.key.clone(), needs_value: false }];
-                return Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
+                return Fetch::of(keys).into();
             }
             (_, Stage::Transaction(..)) => return self.transaction().into(),
             (_, Stage::Read) => return Request::Get { key, stale: false },

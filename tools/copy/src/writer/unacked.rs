@@ -8,15 +8,14 @@ use haystack_client::core::data::cursor::{After, Cursor};
 use haystack_client::{Connection, Error, Refusal, SlotRange};
 use haystack_wire::database::UNACKED_PREFIX;
 use haystack_wire::ids::Slot;
-use haystack_wire::internal::{is_listed, unacked_queue};
-use haystack_wire::message::data::{Action, Pattern, Transaction};
+use haystack_wire::internal::unacked_queue;
+use haystack_wire::message::data::{Action, Transaction};
 use haystack_wire::message::rows::Type;
-use haystack_wire::slot::{SLOTS, slot_of};
+use haystack_wire::slot::slot_of;
 use haystack_wire::unacked::{is_ownerless, ownerless_key};
 
 use super::{Mode, Outcome, Pipe, Ttl, Writer};
 use crate::collections::ask;
-use crate::context::{Context, say};
 use crate::lines::Record;
 
 /// The most memory for deliveries whose queues may still follow in the input.
@@ -101,7 +100,6 @@ impl Unacked {
             let query = range.typed_query(UNACKED_PREFIX.into(), PAGE_BYTES, false);
             let page = match range.read(ask(connection, Request::Query(query))) {
                 // A key without the right to read may still write.
-                // A confined user's key cannot list deliveries, so those of a queue that it deletes may still return.
                 Err(Error::Refused(Refusal::Forbidden | Refusal::Denied(_))) => break,
                 page => page?,
             };
@@ -117,34 +115,6 @@ impl Unacked {
         }
         self.listed.push(slots);
         Ok(())
-    }
-}
-
-/// Deletes the deliveries of keys that were deleted. A failure is only a warning, because the keys are gone.
-pub fn delete_unacked(deleted: &Pattern, context: &Context) {
-    let is_deleted = |queue: &[u8]| match deleted {
-        Pattern::Key(key) => key == queue,
-        Pattern::Prefix(prefix) => is_listed(prefix, queue),
-        Pattern::Feed(_) => false,
-    };
-    let run = |connection: &mut Connection| {
-        let mut unacked = Unacked::default();
-        deleted
-            .slot()
-            .map_or(0..SLOTS, |slot| slot.0..slot.0 + 1)
-            .try_for_each(|slot| unacked.list(connection, Slot(slot)))?;
-        delete(
-            connection,
-            unacked.existing.into_iter().filter(|(queue, _)| is_deleted(queue)).flat_map(|(_, keys)| keys),
-        )
-    };
-    if let Err(failure) =
-        context.open().and_then(|mut it| run(&mut it).map_err(|error| context.failure(&error, false)))
-    {
-        say(&format!(
-            "warning: popped jobs of a deleted queue may still return; run the command again: {}",
-            failure.message
-        ));
     }
 }
 

@@ -8,12 +8,10 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use haystack_client::{BlockingClient, Entry, ListOptions};
-use haystack_copy::delete_unacked;
 use haystack_copy::lines;
 use haystack_status::json;
 use haystack_wire::database::{COMMON_PREFIX, Database};
 use haystack_wire::message::client::KEY_LIMIT;
-use haystack_wire::message::data::Pattern;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -169,7 +167,6 @@ pub(crate) fn delete(prefix: &OsStr, db: Db, is_confirmed: bool, context: &Conte
             return Err(Failure { ticket, ..unfinished(Exit::Unknown, "at least ", &message) });
         }
     };
-    delete_unacked(&Pattern::Prefix(db.key(prefix)), context);
     if deleted == 0 {
         warn_of_glob(prefix.as_bytes());
     }

@@ -188,7 +188,7 @@ fn shape(op: &Op, result: &OpResult, kind: Option<Type>) -> Operation {
         Action::Get | Action::GetNonEmpty => "get",
         Action::Inspect => "ttl",
         Action::Put { .. } => "put",
-        Action::Delete => "delete",
+        Action::Delete | Action::Emptied(_) => "delete",
         Action::Increment(_) => "incr",
         Action::Expire(Expiry::After(_)) | Action::Touch(Expiry::After(_)) => "expire",
         Action::Expire(_) | Action::Touch(_) => "persist",

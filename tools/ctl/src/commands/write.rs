@@ -10,11 +10,10 @@ use haystack_client::{
     Answer, BlockingClient, ClientError, Connection, Effect, Error, Expect, OpResult, Operation, Refusal,
     Resolution, Ticket, TxnOutcome, Version, Versioned, Write,
 };
-use haystack_copy::delete_unacked;
 use haystack_copy::reader::type_of;
 use haystack_copy::{Fate, Settled};
 use haystack_status::json;
-use haystack_wire::message::data::{Expiry, Pattern, Transaction};
+use haystack_wire::message::data::{Expiry, Transaction};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::rows::Type;
 use haystack_wire::unlisted_variant;
@@ -53,7 +52,6 @@ pub(crate) fn delete(asked: &Delete, context: &Context) -> Result<Exit, Failure>
     let key = Bytes::copy_from_slice(asked.key.as_deref().unwrap_or_default().as_bytes());
     let (at, effect) = write(Write::Delete { key: asked.db.get().key(&key) }, None, context)?;
     let Effect::Deleted { previous } = effect else { return Err(out_of_turn()) };
-    delete_unacked(&Pattern::Key(asked.db.get().key(&key)), context);
     if context.json {
         output::json(&deleted(&key, at, previous)).map_err(applied(at))?;
     } else if previous.is_none() {

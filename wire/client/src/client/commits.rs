@@ -7,7 +7,7 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{Call, Decision, Transaction, Update, Verdict};
 use haystack_wire::message::download::LONG_VALUE;
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::query::Query;
 
 use super::Client;
 use crate::completion::{Completion, OpId};
@@ -235,7 +235,7 @@ impl Client {
         }
     }
 
-    fn send_releases(&mut self, now: Instant, releases: Vec<KeyRequest>) {
+    fn send_releases(&mut self, now: Instant, releases: Vec<Query>) {
         for release in releases.into_iter().take(self.finishes.room()) {
             let key = self.finishes.start_release(now, release, &mut self.ops);
             self.route(now, key);
@@ -266,8 +266,7 @@ impl Client {
             None => {}
         }
         while let Some(run) = self.ops.get_mut(key).and_then(Op::run)
-            && let Some(step) =
-                run.next_stage(key).or_else(|| run.next_check(key)).or_else(|| run.next_observation(key))
+            && let Some(step) = run.next_stage(key).or_else(|| run.next_check(key))
         {
             self.send_large_step(now, step);
         }
@@ -281,9 +280,8 @@ impl Client {
 
     fn send_large_step(&mut self, now: Instant, step: LargeStep) {
         let parent = step.parent;
-        let timeout = parent
-            .and_then(|key| self.ops.get_mut(key)?.run())
-            .map_or(RENEWAL_PERIOD, |run| run.timeout_of(&step));
+        let timeout =
+            parent.and_then(|key| self.ops.get_mut(key)?.run()).map_or(RENEWAL_PERIOD, |run| run.timeout);
         let bound = self.map().map(|map| Bound::any_history(map.cluster));
         let key = self.ops.insert(Op::unrouted(Work::LargeStep(step), now + timeout, bound));
         match parent.and_then(|parent| self.ops.get_mut(parent)?.run()) {

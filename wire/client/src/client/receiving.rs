@@ -105,6 +105,7 @@ impl Client {
                     self.update_selection(now);
                 }
                 ServerMessage::TakesVotes(takes_votes) => self.servers.note_takes_votes(link, *takes_votes),
+                ServerMessage::Level(level) => self.servers.note_level(link, *level),
                 ServerMessage::Details(details) => self.servers.note_details(link, core::mem::take(details)),
                 ServerMessage::Admin { id, reply: AdminReply::Confirm } => {
                     self.confirm_change(now, link, *id)

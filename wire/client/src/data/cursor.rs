@@ -14,8 +14,9 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use haystack_wire::ids::{ClusterId, HistoryId, LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Event, Pattern, Query, Response, TypedEntry};
+use haystack_wire::message::data::{Event, Pattern, Response, TypedEntry};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::query::{List, Query, Watch};
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::{SLOTS, slot_of};
 
@@ -231,14 +232,18 @@ impl Page {
 }
 
 impl<S> Range<After, S> {
+    pub(super) fn list(&self, prefix: Bytes, limit: u32) -> List {
+        List::of(self.partition, prefix, self.position.clone(), limit)
+    }
+
     /// The query for about `limit` bytes of the next keys with a prefix.
     pub fn query(&self, prefix: Bytes, limit: u32, values: bool) -> Query {
-        Query::List { slots: self.partition, prefix, after: self.position.clone(), limit, values }
+        Query::List(List { values, ..self.list(prefix, limit) })
     }
 
     /// Like [`Self::query`], with the keys' types.
     pub fn typed_query(&self, prefix: Bytes, limit: u32, values: bool) -> Query {
-        Query::ListTyped { slots: self.partition, prefix, after: self.position.clone(), limit, values }
+        Query::List(List { values, is_typed: true, ..self.list(prefix, limit) })
     }
 
     /// Moves past the page in an outcome. A split yields an empty page.
@@ -284,19 +289,27 @@ impl<S> Range<Since, S> {
     pub fn query(&self, pattern: Pattern, wait_ms: u32) -> Query {
         let from = self.position.map(|(_, index)| index);
         let wait_ms = from.map_or(0, |_| wait_ms);
-        Query::Watch { slots: self.partition, history: self.watched_history(), pattern, from, wait_ms }
+        Query::Watch(Watch { wait_ms, ..Watch::of(self.partition, self.watched_history(), pattern, from) })
     }
 
     /// The query for the next changes with their types, if the watch has begun. It does not wait.
     pub fn typed_query(&self, pattern: Pattern) -> Option<Query> {
         let (history, from) = self.position?;
-        Some(Query::ChangesTyped { slots: self.partition, history, pattern, from })
+        Some(Query::Watch(Watch {
+            is_typed: true,
+            ..Watch::of(self.partition, history, pattern, Some(from))
+        }))
     }
 
     /// Like [`Self::query`] or [`Self::typed_query`], but a change that arrives in steps is a gap.
-    pub(super) fn whole_query(&self, pattern: Pattern, wait_ms: u32, typed: bool) -> Option<Query> {
+    pub(super) fn whole_query(&self, pattern: Pattern, wait_ms: u32, is_typed: bool) -> Option<Query> {
         let (history, from) = self.position?;
-        Some(Query::WatchWhole { slots: self.partition, history, pattern, from, wait_ms, typed })
+        Some(Query::Watch(Watch {
+            wait_ms,
+            is_typed,
+            is_whole: true,
+            ..Watch::of(self.partition, history, pattern, Some(from))
+        }))
     }
 
     /// A listing of the same slots.

@@ -13,9 +13,10 @@ use haystack_wire::Instant;
 use haystack_wire::ids::Version;
 use haystack_wire::message::client::{Decline, Refusal};
 use haystack_wire::message::data::{
-    Action, Condition, Expiry, Item, Op, OpResult, Query, Response, Test, Transaction, Verdict,
+    Action, Condition, Expiry, Item, Op, OpResult, Response, Test, Transaction, Verdict,
 };
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::query::Query;
 use haystack_wire::time::earliest;
 
 use super::task::{RETRY_PAUSE, Tag, TaskError, is_transient, is_unsupported, without_lease};

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Listed, Pattern, TypedEntry};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::query::{List, Query};
 
 use super::cursor::{After, Cursor, Range, slots_of};
 use super::task::{RETRY_PAUSE, Tag, TaskError};
@@ -33,6 +34,7 @@ pub struct Lister {
     prefix: Bytes,
     values: bool,
     is_typed: bool,
+    is_of_emptied: bool,
     /// A range is due when the merge needs its next page.
     cursor: Cursor<After, Buffer>,
     in_flight: usize,
@@ -67,6 +69,7 @@ impl Lister {
             prefix,
             values,
             is_typed: false,
+            is_of_emptied: false,
             cursor: Cursor::from_iter([Range::new(slots, after, Buffer::default())]),
             in_flight: 0,
             heads: BinaryHeap::new(),
@@ -81,6 +84,12 @@ impl Lister {
     /// [`poll_typed_entry`](Self::poll_typed_entry) tells each key's type.
     pub fn typed(prefix: Bytes, after: Option<Bytes>, values: bool) -> Self {
         Self { is_typed: true, ..Self::new(prefix, after, values) }
+    }
+
+    /// Lists the queues that are absent, because all their elements are [unacknowledged](haystack_wire::unacked). Earlier
+    /// releases refuse it.
+    pub fn of_emptied(prefix: Bytes) -> Self {
+        Self { is_of_emptied: true, ..Self::new(prefix, None, false) }
     }
 
     /// Takes the next request to submit.
@@ -99,11 +108,9 @@ impl Lister {
         range.position = range.position.take().max(self.last.clone());
         range.state.limit = range.state.limit.min(PAGES_MAX / map.partitions.len()).clamp(PAGE_MIN, PAGE_MAX);
         let limit = range.state.limit as u32;
-        let query = if self.is_typed {
-            range.typed_query(self.prefix.clone(), limit, self.values)
-        } else {
-            range.query(self.prefix.clone(), limit, self.values)
-        };
+        let Self { values, is_typed, is_of_emptied, .. } = *self;
+        let query =
+            Query::List(List { values, is_typed, is_of_emptied, ..range.list(self.prefix.clone(), limit) });
         Some((range.tag(), Request::Query(query)))
     }
 

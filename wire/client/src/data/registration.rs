@@ -14,9 +14,10 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::Version;
 use haystack_wire::message::data::{
-    Action, Condition, Expiry, Query, Response, Test, Transaction, Verdict, WATCH_WAIT_MAX_MS,
+    Action, Condition, Expiry, Response, Test, Transaction, Verdict, WATCH_WAIT_MAX_MS,
 };
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::query::Query;
 
 use super::task::{Tag, is_unsupported, without_lease};
 use super::{Answer, Form, Request};

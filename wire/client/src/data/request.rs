@@ -11,15 +11,16 @@ use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::blind_write::BlindWrite;
 use haystack_wire::message::client::{VALUE_LIMIT, Write};
 use haystack_wire::message::data::{
-    Action, Expiry, KEYS_MAX, OPERATIONS_MAX, Query, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test, Transaction,
+    Action, Expiry, KEYS_MAX, OPERATIONS_MAX, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test, Transaction,
 };
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::envelope::CommitOptions;
+use haystack_wire::message::fetch::Fetch;
 use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::large::Cut;
-use haystack_wire::message::latch::CommitOptions;
 use haystack_wire::message::pipelining::Predecessor;
-use haystack_wire::message::scope::ScopeRequest;
+use haystack_wire::message::query::{Query, Watch};
+use haystack_wire::message::reservation::Check;
 use haystack_wire::message::tracking::TrackRequest;
 use thiserror::Error;
 
@@ -64,8 +65,9 @@ pub enum Request {
     /// The time until the deadline limits each stall, not the whole commit. It fails with [`Usage::NoPartition`] if it
     /// moves a collection between partitions.
     Large(Box<LargeCommit>),
-    /// Deletes databases or prefixes in one partition. Answered by [`Answer::Flushed`] or [`Answer::Unsuited`].
-    Flush(Flush),
+    /// Deletes databases or prefixes in one partition, under a latch if there is one. Answered by [`Answer::Flushed`] or
+    /// [`Answer::Unsuited`].
+    Flush(Flush, Option<u64>),
     /// Adds elements to a collection. Answered by [`Answer::Added`] or [`Answer::Unsuited`].
     Add(BlindWrite),
     /// Hands a command to the executor beside the leader of the key's partition. It needs all rights. Answered by
@@ -80,14 +82,10 @@ pub enum Request {
     /// [`Answer::Expired`].
     Resolve(Ticket, Form),
     /// Queries one partition. Answered by [`Answer::Response`]. It fails with [`Usage::NoPartition`] if no partition has
-    /// exactly the slots of a `List`, `Count` or `Watch`, or all keys of a `Read` or `Observe`.
+    /// exactly the slots of a `List`, `Count`, `Watch` or `Reserve`, or all keys of another query.
     Query(Query),
-    /// Reads or reserves keys of one partition before a commit. Answered and routed like an `Observe` query.
-    Keys(KeyRequest),
     /// Uses a tracker. Answered by [`Answer::Response`].
     Track(Box<TrackRequest>),
-    /// Takes or checks a latch on scopes. Answered by [`Answer::Response`].
-    Scope(Box<ScopeRequest>),
     /// A step of a [`Backup`](super::Backup). Answered by [`Answer::Backup`].
     Backup(Box<BackupRequest>),
     /// A request to a daemon, and not to a partition.
@@ -100,9 +98,10 @@ pub enum Request {
 pub struct Commit {
     /// The conditions and the operations.
     pub transaction: Transaction,
-    /// For its admission by the leaders. `is_immediate` concerns only the primary partition.
+    /// For its admission by the leaders. `is_immediate` and `guard` concern only the primary partition.
     pub options: CommitOptions,
     /// Keys that must not have been set since their read. The transaction must write, and have a condition on each.
+    /// They are added to each partition's guard, which must have no other keys.
     pub absences: Absences,
     /// The replies of forwarded commands, which are cached if the verdict is `Then`. If the primary partition cannot
     /// use them all, the answer is [`Answer::Unusable`]. They need all rights, and a transaction without `otherwise`.
@@ -166,13 +165,13 @@ pub struct LargeCommit {
     /// Keys with a condition on their absence that must not have been set since their read.
     pub absences: Absences,
     /// Further keys that must be absent, each with the log position at which it was read so. The transaction must not use
-    /// them. Unlike the keys of conditions, they usually need neither a lock nor room in the log.
+    /// them. Unlike the keys of conditions, they usually need neither a lock nor room in the log. Any need feature level 10.
     pub unlocked: Vec<(Bytes, LogIndex)>,
     /// Whether the commit removes about as much as it adds, so that a full store may admit it.
     pub is_draining: bool,
     /// A latch on scopes, and a check of it for each of its partitions. The commit is decided only if the latch has
     /// lasted until all keys are locked. The verdict is also `Otherwise` if a key is busy or a partition has split.
-    pub latch: Option<(u64, Vec<ScopeRequest>)>,
+    pub latch: Option<(u64, Vec<Check>)>,
 }
 
 /// Keys that were read as absent, each with the log position of that read.
@@ -181,6 +180,12 @@ pub type Absences = BTreeMap<Bytes, LogIndex>;
 impl From<Commit> for Request {
     fn from(commit: Commit) -> Self {
         Self::Commit(Box::new(commit))
+    }
+}
+
+impl From<Fetch> for Request {
+    fn from(fetch: Fetch) -> Self {
+        Self::Query(fetch.into())
     }
 }
 
@@ -201,7 +206,7 @@ impl Request {
         match self {
             Self::Write(_) => Form::Plain,
             Self::Commit(commit) => commit.form(),
-            Self::Flush(_) => Form::Flush,
+            Self::Flush(..) => Form::Flush,
             Self::Add(_) => Form::BlindWrite,
             _ => Form::Transaction,
         }
@@ -211,10 +216,9 @@ impl Request {
     pub fn wait(&self) -> Duration {
         match self {
             Self::Query(
-                Query::Watch { wait_ms, .. }
+                Query::Watch(Watch { wait_ms, .. })
                 | Query::AwaitRelease { wait_ms, .. }
                 | Query::AwaitTurn { wait_ms, .. }
-                | Query::WatchWhole { wait_ms, .. }
                 | Query::Wait { wait_ms, .. },
             ) => Duration::from_millis(u64::from(*wait_ms)),
             Self::Track(request) => Duration::from_millis(request.wait_ms().into()),

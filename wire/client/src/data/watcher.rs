@@ -10,8 +10,9 @@ use std::collections::VecDeque;
 use haystack_wire::Instant;
 use haystack_wire::ids::{HistoryId, LogIndex};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Event, EventKind, Pattern, Query, Response};
+use haystack_wire::message::data::{Event, EventKind, Pattern, Response};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::query::Query;
 
 pub use self::buffer::TypedEvent;
 use self::buffer::{Buffer, Goal, Need};

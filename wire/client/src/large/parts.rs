@@ -219,6 +219,7 @@ impl Parts {
             None => Step::Keep,
             Some(Action::Put { value, expiry }) => Step::Change(Change::Put { value, expiry }),
             Some(Action::Delete) => Step::Change(Change::Delete),
+            Some(Action::Emptied(expiry)) => Step::Change(Change::Emptied(expiry)),
             Some(Action::Expire(expiry)) => Step::Change(Change::Expire(expiry)),
             Some(Action::Touch(expiry)) => Step::Change(Change::Touch(expiry)),
             Some(

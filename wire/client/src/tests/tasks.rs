@@ -10,10 +10,11 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, GroupId, LogIndex, NodeId, SessionId, Version};
 use haystack_wire::message::backup::{BackupReply, Step};
 use haystack_wire::message::client::{Outcome, Refusal, Versioned};
-use haystack_wire::message::data::{
-    Action, Event, EventKind, Item, OpResult, Pattern, Query, Response, Verdict,
-};
+use haystack_wire::message::data::{Action, Event, EventKind, Item, OpResult, Pattern, Response, Verdict};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::query::List;
+use haystack_wire::message::query::Query;
+use haystack_wire::message::query::Watch;
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::slot_of;
 
@@ -101,7 +102,7 @@ fn a_listing_of_large_values_in_many_partitions_buffers_few_of_them() {
     let mut pages = Vec::new();
     while !lister.is_finished() {
         while let Some((tag, Request::Query(query))) = lister.poll_request(&map, START) {
-            let Query::List { slots, .. } = query else { panic!("not a list") };
+            let Query::List(List { slots, .. }) = query else { panic!("not a list") };
             let outcome = cluster.group(map.group_of(slots.first).unwrap().0).query(map.epoch, query);
             let Ok(Outcome::Response(mut page)) = outcome else { panic!("refused") };
             if let Response::Page { entries, .. } = &mut *page {
@@ -136,7 +137,7 @@ impl AsRef<[u8]> for Held {
 fn answer(watcher: &mut Watcher, map: &PartitionMap, log: &[Event], end: u64) -> usize {
     let requests: Vec<_> = std::iter::from_fn(|| watcher.poll_request(map, START)).collect();
     for (tag, request) in &requests {
-        let Request::Query(Query::Watch { slots, from, .. }) = request else { panic!("not a watch") };
+        let Request::Query(Query::Watch(Watch { slots, from, .. })) = request else { panic!("not a watch") };
         let is_wanted = |event: &&Event| {
             from.is_some_and(|from| event.version.index >= from)
                 && (slots.first..=slots.last).contains(&slot_of(&event.key))
@@ -170,7 +171,10 @@ fn an_empty_value_is_read_again_with_its_type() {
         answer(&mut watcher, &map, &events, 6);
         assert_eq!(watcher.poll_typed_event(), Ok(None));
         let (tag, request) = watcher.poll_request(&map, START).unwrap();
-        assert_matches!(request, Request::Query(Query::ChangesTyped { from: LogIndex(5), .. }));
+        assert_matches!(
+            request,
+            Request::Query(Query::Watch(Watch { is_typed: true, from: Some(LogIndex(5)), .. }))
+        );
         watcher.handle_outcome(tag, outcome, START);
         assert_eq!(watcher.poll_typed_event(), Ok(Some((event.clone(), kind))));
         assert_eq!((answer(&mut watcher, &map, &events, 6), watcher.poll_typed_event()), (1, Ok(None)));
@@ -241,7 +245,10 @@ fn a_watcher_with_a_copy_asks_for_whole_changes() {
     watcher.set_keeps_copy(true);
     answer(&mut watcher, &map, &[], 5);
     let (_, request) = watcher.poll_request(&map, START).unwrap();
-    assert_matches!(request, Request::Query(Query::WatchWhole { from: LogIndex(5), .. }));
+    assert_matches!(
+        request,
+        Request::Query(Query::Watch(Watch { is_whole: true, from: Some(LogIndex(5)), .. }))
+    );
 }
 
 #[test]

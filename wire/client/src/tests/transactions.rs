@@ -15,12 +15,14 @@ use haystack_wire::message::client::{
     Command, Decline, Effect, Outcome, Refusal, Request as Sent, RequestBody, VALUE_LIMIT,
 };
 use haystack_wire::message::data::{
-    Action, Call, Failure, Kind, Op, OpResult, Pattern, Query, Transaction, TransactionId, UNCOMMITTED,
-    Verdict, Wanted,
+    Action, Call, Failure, Kind, Op, OpResult, Pattern, Transaction, TransactionId, UNCOMMITTED, Verdict,
+    Wanted,
 };
-use haystack_wire::message::fetch::{Hold, KeyRequest};
+use haystack_wire::message::envelope::Envelope;
+use haystack_wire::message::fetch::{Fetch, Hold};
 use haystack_wire::message::large::{LARGE_SEQ, LargeCall, LargeReply, Share};
-use haystack_wire::message::latch::Envelope;
+use haystack_wire::message::query::Query;
+use haystack_wire::message::query::Watch;
 use haystack_wire::slot::slot_of;
 
 use super::fake::{Act, ClientSim, key_of, lossy, ms, value};
@@ -145,8 +147,7 @@ impl ClientSim {
 
     /// The groups that received a `Release` of [`LATCH`].
     fn released(&self) -> Vec<u32> {
-        let is_release =
-            |bytes| matches!(decode_whole(bytes, "latch"), Ok(KeyRequest::Release { latch: LATCH, .. }));
+        let is_release = |bytes| matches!(Query::of(bytes), Ok(Query::Release { latch: LATCH, .. }));
         let seen = self.daemons[0].seen.iter();
         seen.filter_map(|request| match &request.body {
             RequestBody::Command(bytes) if is_release(bytes) => Some(request.group.0),
@@ -339,7 +340,7 @@ fn a_queued_take_is_resent_at_once_and_does_not_change_the_response_time() {
     sim.daemons[0].default_act = Act::Keep;
     let keys = vec![Wanted { key: key(0), needs_value: true }];
     let op = sim.begin(
-        Request::Keys(KeyRequest::Take { latch: 1, hold: Hold::Millis(250), keys, selections: Vec::new() }),
+        Request::Query(Query::Fetch(Fetch { latch: Some((1, Hold::Millis(250))), ..Fetch::of(keys) })),
         5000,
     );
     for attempts in 2..10 {
@@ -571,13 +572,15 @@ fn a_long_poll_waits_without_retries_and_follows_a_new_leader_at_once() {
     let mut sim = ClientSim::new(1, 3, 1);
     sim.stored(0);
     let estimate = sim.client.answer_time().smoothed();
-    let watch = Request::Query(Query::Watch {
-        slots: sim.client.map().unwrap().partitions[0].slots(),
-        history: HistoryId(0),
-        pattern: Pattern::Key(key(0)),
-        from: Some(LogIndex(1)),
+    let watch = Request::Query(Query::Watch(Watch {
         wait_ms: 5000,
-    });
+        ..Watch::of(
+            sim.client.map().unwrap().partitions[0].slots(),
+            HistoryId(0),
+            Pattern::Key(key(0)),
+            Some(LogIndex(1)),
+        )
+    }));
     sim.daemons[0].script.push_back(Act::Keep);
     let op = sim.begin(watch.clone(), 10_000);
     sim.run(4000);

@@ -9,7 +9,9 @@ use super::{
 use crate::codec::{Encode, encode_whole, put_varint, varint_len};
 use crate::message::MESSAGE_LIMIT;
 use crate::message::data::TRANSACTION_BYTES_MAX;
-use crate::message::format::{Amount, Blob, Boxed, Flag, Many, Mark, Maybe, Plain, Shared, record, tagged};
+use crate::message::format::{
+    Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, Shared, record, tagged,
+};
 use crate::rope::Rope;
 
 const KEY: Blob = Blob(KEY_LIMIT);
@@ -127,6 +129,7 @@ tagged!(Refusal {
     13 => RestoreEnded,
     14 => Declined(reason: Plain),
     15 => Denied(denial: Boxed),
+    16 => UnknownOption(tag: Fixed),
 });
 
 tagged!(Decline { 1 => Watched, 2 => Unacked, 3 => Guard, 4 => Contended, 5 => Predecessors, 6 => BlindWrite });

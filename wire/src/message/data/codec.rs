@@ -4,8 +4,8 @@ use bytes::{BufMut, Bytes};
 
 use super::{
     Action, AwaitedKey, Call, Change, Condition, Decision, EXPIRED_FIELDS_MAX, Event, EventKind, Failure,
-    Feed, Item, KEYS_MAX, Listed, Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote,
-    Response, Test, Transaction, TransactionId, TypedEntry, Update, Verdict, WAIT_KEYS_MAX, Wanted,
+    Feed, Item, KEYS_MAX, Listed, Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Remote, Response,
+    Test, Transaction, TransactionId, TypedEntry, Update, Verdict, WAIT_KEYS_MAX, Wanted,
 };
 use crate::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
 use crate::ids::SessionId;
@@ -30,15 +30,17 @@ const PER_KEY: Many<Plain> = Many::of(KEYS_MAX, 1, Plain);
 const PAGE: Many<Plain> = Many::of(MESSAGE_LIMIT / 4, 4, Plain);
 /// The first byte of a stamped entry.
 const STAMPED: u8 = 6;
+/// The first byte of a stamped entry that [passes its changes on](stamp_with).
+const PASSES_ON: u8 = 8;
 
 /// What the bytes of a command are, judged by their tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A [`Command`](crate::message::client::Command) of the first release, or nothing valid.
     Command,
-    /// A [`Call`], possibly in an [`Envelope`](crate::message::latch::Envelope).
+    /// A [`Call`], possibly in an [`Envelope`](crate::message::envelope::Envelope).
     Call,
-    /// A [`Query`], a [`KeyRequest`](crate::message::fetch::KeyRequest), a
+    /// A [`Query`](crate::message::query::Query), a
     /// [`TrackRequest`](crate::message::tracking::TrackRequest), a
     /// [`ForwardRequest`](crate::message::forward::ForwardRequest) or a
     /// [`BackupRequest`](crate::message::backup::BackupRequest).
@@ -49,8 +51,8 @@ impl Kind {
     /// Classifies an encoded command by its tag.
     pub const fn of(bytes: &[u8]) -> Self {
         match bytes {
-            [16..32 | 64 | 69 | 72, ..] => Self::Call,
-            [32..64 | 65..=68 | 70 | 71, ..] => Self::Query,
+            [16..32 | 64 | 69 | 72 | 80, ..] => Self::Call,
+            [32..64 | 65..=68 | 70 | 71 | 73..80, ..] => Self::Query,
             _ => Self::Command,
         }
     }
@@ -58,17 +60,29 @@ impl Kind {
 
 /// The log entry for a command or call that is appended at `time`, in microseconds on its partition's clock.
 pub fn stamp(time: u64, command: &[u8]) -> Vec<u8> {
+    stamp_with(time, command, false)
+}
+
+/// Like [`stamp`]. An entry that `passes_on` its changes also deletes or expires the
+/// [unacknowledged deliveries](crate::unacked) of the keys that it deletes or expires. That needs feature level 10.
+pub fn stamp_with(time: u64, command: &[u8], passes_on: bool) -> Vec<u8> {
     let mut entry = Vec::with_capacity(9 + command.len());
-    entry.put_u8(STAMPED);
+    entry.put_u8(if passes_on { PASSES_ON } else { STAMPED });
     put_varint(&mut entry, time);
     entry.extend_from_slice(command);
     entry
 }
 
+/// Whether a stamped entry [passes its changes on](stamp_with).
+pub const fn passes_on(entry: &[u8]) -> bool {
+    matches!(entry, [PASSES_ON, ..])
+}
+
 /// The time and the command of a stamped entry.
 #[inline]
 pub fn unstamp(entry: &[u8]) -> Option<(u64, &[u8])> {
-    let mut reader = Reader::new(entry.strip_prefix(&[STAMPED])?);
+    let [STAMPED | PASSES_ON, rest @ ..] = entry else { return None };
+    let mut reader = Reader::new(rest);
     let time = reader.varint("time").ok().filter(|time| (1..=COUNTER_LIMIT).contains(time))?;
     Some((time, reader.rest()))
 }
@@ -148,21 +162,14 @@ impl Call {
         encoded.first() == Some(&28)
     }
 
+    /// Whether these are the bytes of a [`Call::Evict`] or a [`Call::ExpireFields`], by which a leader deletes keys.
+    pub fn is_leaders_deletion(encoded: &[u8]) -> bool {
+        matches!(encoded, [26 | 69, ..])
+    }
+
     /// Whether these are the bytes of a [`Call::Subscribe`].
     pub fn is_subscribe(encoded: &[u8]) -> bool {
         encoded.first() == Some(&20)
-    }
-}
-
-impl Query {
-    /// Whether these are the bytes of a [`Query::AwaitTurn`].
-    pub fn is_await_turn(encoded: &[u8]) -> bool {
-        encoded.first() == Some(&71)
-    }
-
-    /// Whether these are the bytes of a [`Query::Watch`] or a [`Query::WatchWhole`], the only queries that can cause a log entry.
-    pub fn is_watch(encoded: &Bytes) -> bool {
-        matches!(encoded.first(), Some(34 | 68))
     }
 }
 
@@ -223,24 +230,6 @@ tagged!(Call {
     72 => Resume { origin: Counter, outage: Counter },
 });
 
-tagged!(Query {
-    32 => Read { keys: PER_KEY },
-    33 => List { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount, values: Flag },
-    34 => Watch { slots: Plain, history: Plain, pattern: Plain, from: Maybe(Plain), wait_ms: Amount },
-    35 => Observe { keys: PER_KEY },
-    36 => Count { slots: Plain },
-    47 => Wait { keys: Many::of(WAIT_KEYS_MAX, 2, Plain), wait_ms: Amount },
-    48 => ListTyped { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount, values: Flag },
-    49 => Census { slot: Plain },
-    50 => ChangesTyped { slots: Plain, history: Plain, pattern: Plain, from: Plain },
-    65 => ListFlushable { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount },
-    66 => Owner(id: Plain),
-    67 => AwaitRelease { key: KEY, wait_ms: Amount },
-    68 => WatchWhole { slots: Plain, history: Plain, pattern: Plain, from: Plain, wait_ms: Amount, typed: Flag },
-    70 => IdleTime(key: KEY),
-    71 => AwaitTurn { key: KEY, wait_ms: Amount, place: Maybe(Counter) },
-});
-
 tagged!(Response {
     1 => Items { at: Plain, items: Many::of(KEYS_MAX, 1, Maybe(Plain)) },
     2 => TooLarge,
@@ -265,7 +254,7 @@ tagged!(Response {
     21 => Ended,
     22 => Owner(id: Plain, ownership: Plain),
     23 => IdleTime(seconds: Maybe(Amount)),
-    24 => Timed { moment: Plain, at: Plain, keys: PER_KEY, excerpts: PER_KEY },
+    24 => Timed { moment: Plain, at: Plain, keys: PER_KEY, excerpts: PER_KEY, emptied: Many::of(KEYS_MAX, 1, Amount) },
     25 => Queued(place: Counter),
 });
 
@@ -293,6 +282,7 @@ tagged!(Action {
     8 => Edit(edit: Boxed),
     9 => GetNonEmpty,
     10 => Post { feed: Plain, payload: VALUE },
+    11 => Emptied(expiry: Plain),
 });
 
 tagged!(Change {
@@ -302,6 +292,7 @@ tagged!(Change {
     4 if Patch::matches => Patch(patch: Boxed),
     4 => Edit(edit: Boxed),
     5 => Touch(expiry: Plain),
+    6 => Emptied(expiry: Plain),
 });
 
 tagged!(OpResult { 1 => Got(item: Maybe(Plain)), 2 => Done { previous: Maybe(Plain) }, 3 => Number(number: Fixed) });

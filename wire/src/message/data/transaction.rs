@@ -88,6 +88,9 @@ pub enum Action {
     },
     /// Removes the key. Yields [`OpResult::Done`].
     Delete,
+    /// Like [`Self::Delete`], for a collection that has lost its last element. Its
+    /// [unacknowledged deliveries](crate::unacked) stay, and get this expiry. This needs feature level 10.
+    Emptied(Expiry),
     /// Adds to the [number](parse_number) that the key holds, without changing its expiry. An absent key counts as 0.
     /// Yields [`OpResult::Number`].
     Increment(i64),
@@ -127,6 +130,8 @@ pub enum Change {
     Expire(Expiry),
     /// Removes the key.
     Delete,
+    /// See [`Action::Emptied`].
+    Emptied(Expiry),
     /// Creates or changes a collection.
     Edit(Box<Edit>),
     /// Changes parts of a string.
@@ -223,9 +228,15 @@ impl Action {
             | Self::GetNonEmpty
             | Self::Inspect
             | Self::Delete
+            | Self::Emptied(_)
             | Self::Increment(_)
             | Self::Post { .. } => None,
         }
+    }
+
+    /// Whether the action removes its key.
+    pub const fn is_removal(&self) -> bool {
+        matches!(self, Self::Delete | Self::Emptied(_))
     }
 
     /// Whether the action changes only a part of its key.
@@ -269,7 +280,7 @@ impl Change {
             Self::Put { expiry, .. } | Self::Expire(expiry) | Self::Touch(expiry) => Some(*expiry),
             Self::Edit(edit) => Some(edit.expiry),
             Self::Patch(patch) => Some(patch.expiry),
-            Self::Delete => None,
+            Self::Delete | Self::Emptied(_) => None,
         }
     }
 
@@ -285,7 +296,7 @@ impl Change {
     /// Whether the key loses the rows or the string that it had.
     pub fn replaces_rows(&self) -> bool {
         match self {
-            Self::Put { .. } | Self::Delete => true,
+            Self::Put { .. } | Self::Delete | Self::Emptied(_) => true,
             Self::Edit(edit) => edit.base != Base::Own,
             Self::Patch(patch) => patch.source.is_some(),
             Self::Expire(_) | Self::Touch(_) => false,
@@ -325,7 +336,7 @@ impl Change {
                 item.map(|item| Item { version: UNCOMMITTED, ttl_ms: expiry.ttl_ms(before), ..item })
             }
             Self::Expire(expiry) => item.map(|item| Item { ttl_ms: expiry.ttl_ms(before), ..item }),
-            Self::Delete => None,
+            Self::Delete | Self::Emptied(_) => None,
         }
     }
 
@@ -334,8 +345,9 @@ impl Change {
         match (earlier, self) {
             // Leaders refuse a transaction that combines an edit or a patch with another write to its key.
             (Self::Edit(_) | Self::Patch(_), later) | (_, later @ (Self::Edit(_) | Self::Patch(_))) => later,
-            (_, Self::Delete) | (Self::Delete, Self::Expire(_) | Self::Touch(_)) => Self::Delete,
-            (Self::Delete, Self::Put { value, expiry }) => {
+            (_, removal @ (Self::Delete | Self::Emptied(_)))
+            | (removal @ (Self::Delete | Self::Emptied(_)), Self::Expire(_) | Self::Touch(_)) => removal,
+            (Self::Delete | Self::Emptied(_), Self::Put { value, expiry }) => {
                 Self::Put { value, expiry: expiry.after(Expiry::Never) }
             }
             (
@@ -540,6 +552,7 @@ impl Op {
             }
             Action::Post { .. } => (done, None),
             Action::Delete => (done, item.map(|_| Change::Delete)),
+            Action::Emptied(expiry) => (done, item.map(|_| Change::Emptied(*expiry))),
             Action::Expire(expiry) => (done, item.map(|_| Change::Expire(*expiry))),
             Action::Touch(expiry) => {
                 (done, item.map(|item| Change::Put { value: item.value, expiry: *expiry }))

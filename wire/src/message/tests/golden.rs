@@ -12,11 +12,12 @@ mod directory;
 mod forward;
 mod inspection;
 mod large;
-mod latch;
 mod maintenance;
 mod membership;
 mod plan;
+mod previous;
 mod reports;
+mod requests;
 mod rows;
 mod shared;
 mod sites;
@@ -311,6 +312,7 @@ fn outcomes() -> Vec<(Outcome, &'static str)> {
         (Outcome::Refused(Refusal::HistoryForked { history: HistoryId(1) }), "08 09 01"),
         (Outcome::Refused(Refusal::Malformed), "08 0a"),
         (Outcome::Refused(Refusal::TooFewReplicas { answer: 2, needed: 3 }), "08 0b 02 03"),
+        (Outcome::Refused(Refusal::UnknownOption(9)), "08 10 09"),
     ]
 }
 
@@ -327,6 +329,7 @@ fn servers() -> Vec<(ServerMessage, String)> {
         (reply(hint(None)), "01 404d 01 02 05 00 08 01".to_owned()),
         (reply(hint(Some(B))), "01 404d 01 02 05 01 bb*16 08 01".to_owned()),
         (ServerMessage::TakesVotes(true), "05 01".to_owned()),
+        (ServerMessage::Level(crate::level::Level::OLDEST), "09 09".to_owned()),
         (ServerMessage::Map { id: 77, map: None }, "02 404d 00".to_owned()),
         (ServerMessage::Map { id: 77, map: Some(map()) }, format!("02 404d 01 {MAP}")),
         (admin(AdminReply::Status(Box::new(status()))), format!("03 404d 01 {STATUS}")),
@@ -585,7 +588,7 @@ fn outcomes_with_reasons_match_golden_bytes() {
         (Response::Ended.into(), "0a 15"),
     ];
     let refusals = samples[..4].iter().cloned();
-    has_all_kinds(&Vec::from_iter(outcomes().into_iter().skip(10).chain(refusals)), 1, 15);
+    has_all_kinds(&Vec::from_iter(outcomes().into_iter().skip(10).chain(refusals)), 1, 16);
     check(&samples);
     check(&[(Outcome::from(Response::Held(LogIndex(9))), "0a 14 09")]);
 }

@@ -80,7 +80,7 @@ impl Rows {
                     };
                     Found::Fields(self.indexes[Index::Names as usize].iter().map(field).collect())
                 }
-                Select::Preview | Select::Dates | Select::Time(_) => continue,
+                Select::Preview => continue,
             });
         }
         cost.selections += found.len();
@@ -305,7 +305,7 @@ impl Server {
             }
             let Action::Edit(edit) = op.action else { continue };
             let mut indexes = match &edit.base {
-                Base::Empty => Default::default(),
+                Base::Empty | Base::Deleted => Default::default(),
                 Base::Own => before.remove(&op.key).unwrap().indexes,
                 Base::Moved(key) | Base::Adopted(key) => before.remove(key).unwrap().indexes,
             };

@@ -162,7 +162,7 @@ impl Clock {
         mutate!(replica, OriginKept if logged != 0 && self.stamped != 0 => return Ok(false));
         mutate!(replica, OriginKept if logged != 0 => let origin = logged);
         let call = if resumes { Call::Resume { origin, outage } } else { Call::SetOrigin { origin, outage } };
-        self.append(now, replica, &encode_whole(&call))?;
+        self.append(now, replica, &encode_whole(&call), false)?;
         self.term.origin = origin;
         self.term.ran_at = self.term.ran_at.and(Some(now));
         Ok(true)

@@ -7,9 +7,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::Refusal;
-use haystack_wire::message::data::Wanted;
-use haystack_wire::message::fetch::{Hold, Selector};
-use haystack_wire::message::latch::HOLD_MAX_MS;
+use haystack_wire::message::fetch::{Fetch, HOLD_MAX_MS, Hold};
 
 use super::reservations::{Reservation, Reservations};
 use super::scopes::{Priority, ScopeWait};
@@ -20,7 +18,7 @@ use crate::group::reads::selection_bytes;
 use crate::group::types::WAIT_MAX;
 use crate::store::Store;
 
-/// How long keys stay free for the retry of a refused request. Clients retry a `Take` or a `Prepare` within 10 ms.
+/// How long keys stay free for the retry of a refused request. Clients retry a latch or a `Prepare` within 10 ms.
 const RETRY_GRACE: Duration = Duration::from_millis(20);
 /// The limit of [`Place::grace`].
 const RETRY_GRACE_MAX: Duration = Duration::from_millis(200);
@@ -28,7 +26,7 @@ const RETRY_GRACE_MAX: Duration = Duration::from_millis(200);
 const SCOPE_GRACE: Duration = Duration::from_millis(500);
 /// How long a refused request keeps its rank. Clients back off for at most half of this.
 const ABSENCE_MAX: Duration = Duration::from_secs(1);
-/// How long after its arrival a `Take` may wait for replication.
+/// How long after its arrival a latch may wait for replication.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// The longest time for which a request keeps its other keys while it waits for an old lock.
 const INSIST_MAX: Duration = Duration::from_secs(1);
@@ -41,11 +39,8 @@ const RENEWED_HOLD_MAX: Duration = Duration::from_secs(120);
 pub(in crate::group) enum Work {
     /// A command as the client sent it, including any envelope.
     Command(Bytes),
-    Take {
-        keys: Vec<Wanted>,
-        selections: Vec<Selector>,
-        hold: Hold,
-    },
+    /// Reads keys under a latch.
+    Take(Fetch),
     /// Takes a renewable latch on the writer's scopes and keys, and reads nothing.
     TakeScopes,
 }
@@ -63,7 +58,9 @@ impl Attempt {
     pub(super) fn bytes(&self) -> usize {
         match &self.work {
             Work::Command(command) => command.len(),
-            Work::Take { keys, selections, .. } => size_of_val(&keys[..]) + selection_bytes(selections),
+            Work::Take(Fetch { keys, selections, .. }) => {
+                size_of_val(&keys[..]) + selection_bytes(selections)
+            }
             Work::TakeScopes => 0,
         }
     }
@@ -80,7 +77,7 @@ pub(super) enum State {
     Waiting,
     /// The last attempt was refused or resubmitted, and the next has not arrived.
     Absent { since: Instant },
-    /// A `Take` holds its keys, and waits for its read round and for the entries below `end` to be applied.
+    /// A latch holds its keys, and waits for its read round and for the entries below `end` to be applied.
     Draining { end: LogIndex },
     /// A latch has been granted.
     Granted { until: Instant },
@@ -95,7 +92,7 @@ pub(super) struct Place {
     pub(super) state: State,
     /// Present in the states `Waiting` and `Draining`.
     pub(super) attempt: Option<Attempt>,
-    /// Whether this replica has confirmed its leadership since a `Take` first arrived.
+    /// Whether this replica has confirmed its leadership since the request for a latch first arrived.
     pub(super) is_confirmed: bool,
     /// For a granted latch that is renewable, its latest end.
     pub(super) renewable_until: Option<Instant>,

@@ -24,7 +24,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::caches::Scope;
 use haystack_wire::message::flush::covers;
-use haystack_wire::message::scope::contains;
+use haystack_wire::message::reservation::contains;
 
 use super::writer::{Rank, Writer, WriterId};
 use crate::mutation::mutate;
@@ -45,6 +45,8 @@ struct Reservation {
     scopes: Vec<Scope>,
     is_flush: bool,
     priority: Priority,
+    /// Whether the holder is flushing several partitions, so that a read could find only some of them flushed.
+    excludes_readers: bool,
 }
 
 impl Reservation {
@@ -84,8 +86,9 @@ impl ScopeReservations {
     }
 
     pub(super) fn set(&mut self, rank: Rank, writer: &Writer, priority: Priority) {
-        let is_flush = matches!(writer.id, WriterId::Flush(..));
-        let new = || Reservation { scopes: writer.scopes.clone(), is_flush, priority };
+        let is_flush = writer.is_flush();
+        let new =
+            || Reservation { scopes: writer.scopes.clone(), is_flush, priority, excludes_readers: false };
         self.by_rank.entry(rank).or_insert_with(new).priority = priority;
     }
 
@@ -94,7 +97,20 @@ impl ScopeReservations {
     }
 
     pub(super) fn has_flush(&self) -> bool {
-        self.by_rank.values().any(|it| it.is_flush)
+        self.by_rank.values().any(|it| it.is_flush || it.excludes_readers)
+    }
+
+    pub(super) fn exclude_readers(&mut self, rank: Rank) {
+        self.by_rank.entry(rank).and_modify(|it| it.excludes_readers = true);
+    }
+
+    /// A silent holder keeps its scopes until a writer needs them, but readers have no place in the queue that would show it.
+    pub(super) fn admit_readers(&mut self, rank: Rank) {
+        self.by_rank.entry(rank).and_modify(|it| it.excludes_readers = false);
+    }
+
+    pub(super) fn excluding_readers(&self) -> impl Iterator<Item = &[Scope]> {
+        self.by_rank.values().filter(|it| it.excludes_readers).map(|it| &it.scopes[..])
     }
 
     /// Whether a latch holds a scope with this key.

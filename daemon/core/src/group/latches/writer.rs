@@ -45,6 +45,24 @@ impl Writer {
         Self { id, keys: keys.into_iter().collect(), scopes: Vec::new(), only_renews: false }
     }
 
+    /// Identifies a `Prepare`, without its keys.
+    pub(in crate::group) fn of_prepare(id: TransactionId) -> Self {
+        Self::of_keys(WriterId::Prepare(id), [])
+    }
+
+    /// Identifies an `Execute`, without its keys.
+    pub(in crate::group) fn of_write(session: SessionId, seq: u64) -> Self {
+        Self::of_keys(WriterId::Write(session, seq), [])
+    }
+
+    pub(in crate::group) fn is_attempt_of(&self, other: &Self) -> bool {
+        self.id == other.id
+    }
+
+    pub(in crate::group) const fn is_flush(&self) -> bool {
+        matches!(self.id, WriterId::Flush(..))
+    }
+
     pub(in crate::group) fn of_latch(latch: u64, keys: Vec<Bytes>, scopes: Vec<Scope>) -> Self {
         Self { id: WriterId::Latch(latch), keys: keys.into(), scopes, only_renews: false }
     }
@@ -105,7 +123,7 @@ impl Writer {
     }
 
     /// Copies the keys, so that a long wait does not keep a receive buffer alive.
-    pub(super) fn detached(&self) -> Self {
+    pub(in crate::group) fn detached(&self) -> Self {
         let mut scopes = self.scopes.clone();
         scopes.iter_mut().for_each(|scope| scope.prefix = Bytes::copy_from_slice(&scope.prefix));
         Self { keys: self.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect(), scopes, ..*self }

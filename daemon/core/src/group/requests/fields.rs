@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use haystack_wire::Instant;
+use haystack_wire::message::client::Refusal;
 
 use super::Requests;
 use crate::group::blocked::Turn;
@@ -11,11 +12,16 @@ use crate::group::expirer::delete_emptied;
 use crate::group::latches::Writer;
 use crate::group::reads::Read;
 use crate::group::replica::Replica;
+use crate::mutation::mutated;
 
 impl Requests {
     /// Serves or queues a read that comes with no new latch.
     #[inline]
     pub(super) fn serve_read(&mut self, cx: &mut Context<'_>, read: Read, time: u64) {
+        if self.is_excluded(&read.target) && !mutated!(cx.replica, FlushAdmitsReaders) {
+            cx.refuse(read.reply_to, read.id, Refusal::Overloaded);
+            return;
+        }
         if let Some(store) = cx.replica.store().filter(|store| store.fields().is_any_scheduled()) {
             self.expirer.note_watches(cx.now, store, &read.target, time);
         }

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use haystack_wire::codec::{Encode, encode_whole};
-use haystack_wire::key_filter::KeyFilter;
+use haystack_wire::level::Level;
 use haystack_wire::message::data::{
-    self, Action, Call, Condition, Expiry, Observed, Op, Pattern, Query, Response, Test, Transaction,
-    TransactionId, Update, Wanted, stamp,
+    self, Action, Call, Condition, Expiry, Observed, Op, Pattern, Response, Test, Transaction, TransactionId,
+    Update, Wanted, stamp,
 };
-use haystack_wire::message::fetch::{Hold, KeyRequest};
-use haystack_wire::message::latch::{CommitOptions, Envelope, HOLD_MAX_MS};
+use haystack_wire::message::envelope::{CommitOptions, Envelope};
+use haystack_wire::message::fetch::{Fetch, HOLD_MAX_MS, Hold};
+use haystack_wire::message::query::Query;
+use haystack_wire::message::reservation::Guard;
 
 use super::splits::{OLD, Three};
 use super::*;
@@ -31,7 +33,8 @@ const PLAIN: CommitOptions = CommitOptions {
     is_immediate: false,
     precedes_backups: false,
     is_draining: false,
-    no_unacked: KeyFilter(0),
+    no_unacked: None,
+    guard: Guard { since: LogIndex::ZERO, keys: Vec::new(), scopes: Vec::new() },
 };
 const HOLD_MS: u32 = 250;
 
@@ -48,12 +51,12 @@ fn wanted(names: &str) -> Vec<Wanted> {
     keys(names).map(|key| Wanted { key, needs_value: true }).collect()
 }
 
-fn take(latch: u64, names: &str) -> KeyRequest {
-    KeyRequest::Take { latch, hold: Hold::Millis(HOLD_MS), keys: wanted(names), selections: Vec::new() }
+fn take(latch: u64, names: &str) -> Query {
+    Query::Fetch(Fetch { latch: Some((latch, Hold::Millis(HOLD_MS))), ..Fetch::of(wanted(names)) })
 }
 
-fn release(latch: u64) -> KeyRequest {
-    KeyRequest::Release { latch, key: "a".into() }
+fn release(latch: u64) -> Query {
+    Query::Release { latch, key: "a".into() }
 }
 
 fn transaction_id(seq: u64) -> TransactionId {
@@ -142,7 +145,7 @@ impl Leader {
     }
 
     fn send_with(&mut self, options: CommitOptions, message: &impl Encode) -> u64 {
-        let id = self.submit(Envelope::wrap(options, &encode_whole(message)));
+        let id = self.submit(Envelope::wrap(Level::LATEST, &options, &encode_whole(message)));
         self.settle();
         id
     }
@@ -182,7 +185,7 @@ impl Leader {
         !self.waits(id) && self.refusal(id).is_none()
     }
 
-    /// The value of the first key in the answer to a `Peek` or `Take`.
+    /// The value of the first key in the answer to a `Fetch`.
     fn value(&self, id: u64) -> Option<Bytes> {
         let Outcome::Response(response) = &self.outcomes[&id] else { panic!("{:?}", self.outcomes[&id]) };
         let Response::Observed { keys, .. } = &**response else { panic!("{response:?}") };
@@ -200,10 +203,7 @@ fn peek_needs_no_read_round_but_take_does() {
     let mut three = Three::with_leases(Duration::ZERO);
     three.copies = true;
     three.pass(Duration::from_secs(3));
-    for (message, is_answered) in [
-        (KeyRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() }, true),
-        (take(1, "a"), false),
-    ] {
+    for (message, is_answered) in [(Query::Fetch(Fetch::peek(wanted("a"))), true), (take(1, "a"), false)] {
         let reply_to = ReplyTo { received: three.now, ..ORIGIN };
         let mut sink = Sink::new();
         three.groups[0].on_request(
@@ -222,9 +222,7 @@ fn peek_needs_no_read_round_but_take_does() {
 
 #[test]
 fn peek_and_take_wait_for_locks_and_for_expiry() {
-    for message in
-        [KeyRequest::Fetch { is_peek: true, keys: wanted("ab"), selections: Vec::new() }, take(1, "ab")]
-    {
+    for message in [Query::Fetch(Fetch::peek(wanted("ab"))), take(1, "ab")] {
         let mut leader = Leader::new();
         let then =
             vec![Op { key: "a".into(), action: Action::Put { value: "v".into(), expiry: Expiry::After(5) } }];
@@ -275,7 +273,7 @@ fn take_waits_for_the_lock_of_an_inherited_prepare() {
 fn latch_does_not_delay_reads_fences_recovery_or_other_keys() {
     let mut leader = Leader::new();
     assert!(leader.serves(&take(1, "a")));
-    assert!(leader.serves(&Query::Read { keys: wanted("a") }));
+    assert!(leader.serves(&Query::Fetch(Fetch::plain(wanted("a")))));
     assert!(leader.serves(&Command::Resolve { session: leader.session, seq: 1, key: "a".into() }));
     assert!(leader.serves(&finish(1, "a")));
     assert!(leader.serves(&Call::Recover { id: transaction_id(1) }));
@@ -286,7 +284,7 @@ fn latch_does_not_delay_reads_fences_recovery_or_other_keys() {
 fn no_write_is_appended_between_a_latch_and_its_lock() {
     let mut leader = Leader::new();
     leader.send(&take(1, "a"));
-    leader.submit(Envelope::encode_call(latched(1), &prepare(1, "a")));
+    leader.submit(Envelope::encode_call(Level::LATEST, &latched(1), &prepare(1, "a")));
     let len = leader.alone.group.broadcast().len();
     let put = leader.send(&leader.put(1, "a"));
     assert_eq!(leader.alone.group.broadcast().len(), len);
@@ -298,12 +296,7 @@ fn no_write_is_appended_between_a_latch_and_its_lock() {
 #[test]
 fn a_renewal_extends_a_latch_and_adds_keys_to_it() {
     let mut leader = Leader::new();
-    let renew = |names| KeyRequest::Take {
-        latch: 1,
-        hold: Hold::Renewable,
-        keys: wanted(names),
-        selections: Vec::new(),
-    };
+    let renew = |names| Query::Fetch(Fetch { latch: Some((1, Hold::Renewable)), ..Fetch::of(wanted(names)) });
     leader.send(&renew("a"));
     leader.pass(4000);
     assert!(leader.serves(&renew("b")));
@@ -318,12 +311,8 @@ fn a_renewal_extends_a_latch_and_adds_keys_to_it() {
 fn silent_holder_times_out_while_the_partition_clock_is_zero() {
     for (hold_ms, lasts) in [(237, 237), (u32::MAX, HOLD_MAX_MS)] {
         let mut leader = Leader::new();
-        let message = KeyRequest::Take {
-            latch: 1,
-            hold: Hold::Millis(hold_ms),
-            keys: wanted("a"),
-            selections: Vec::new(),
-        };
+        let message =
+            Query::Fetch(Fetch { latch: Some((1, Hold::Millis(hold_ms))), ..Fetch::of(wanted("a")) });
         leader.send(&message);
         leader.send(&take(2, "a"));
         leader.pass(lasts - 1);
@@ -371,11 +360,7 @@ fn role_change_drops_latches_and_refuses_each_waiter_once() {
 #[test]
 fn latch_requests_for_another_groups_key_are_refused() {
     let refused = Outcome::Refused(Refusal::WrongGroup { slot: slot_of(b"a"), epoch: Epoch(5) });
-    for message in [
-        KeyRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() },
-        take(1, "a"),
-        release(1),
-    ] {
+    for message in [Query::Fetch(Fetch::peek(wanted("a"))), take(1, "a"), release(1)] {
         assert_eq!(Alone::new(0, 1).ask(RequestBody::Command(encode_whole(&message))), refused);
     }
 }

@@ -8,7 +8,9 @@ use haystack_wire::grant::{Denial, Grant};
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId, SessionId};
 use haystack_wire::keys::{UserKey, new_cluster_key};
 use haystack_wire::message::client::{Command, Outcome, Write};
-use haystack_wire::message::data::{Pattern, Query, Response};
+use haystack_wire::message::data::{Pattern, Response};
+use haystack_wire::message::query::Query;
+use haystack_wire::message::query::Watch;
 use haystack_wire::message::shared::{Change, User, UserEntry};
 use haystack_wire::slot::slot_of;
 
@@ -225,13 +227,10 @@ impl Lab {
         let pattern = Pattern::Prefix(prefix);
         let watch = |from| {
             let pattern = pattern.clone();
-            command(&Query::Watch {
-                slots: partition.slots(),
-                history: partition.history,
-                pattern,
-                from,
+            command(&Query::Watch(Watch {
                 wait_ms: 10_000,
-            })
+                ..Watch::of(partition.slots(), partition.history, pattern, from)
+            }))
         };
         let Outcome::Response(response) = self.ask(key, watch(None)) else { panic!("no watch") };
         let Response::Changes { next, .. } = *response else { panic!("{response:?}") };

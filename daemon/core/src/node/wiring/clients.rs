@@ -5,6 +5,7 @@ use haystack_wire::codec::{DecodeError, decode_whole};
 use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::keys::Rights;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::access::Caller;
 use haystack_wire::message::admin::AdminReply;
@@ -59,6 +60,11 @@ impl Node {
                 ClientMessage::MapRequest { id, held } => {
                     self.transport
                         .reply_to_client(link, &ServerMessage::TakesVotes(self.worker.takes_votes()));
+                    // A client of the previous release would drop the rest of the batch with an unknown message.
+                    let level = self.transport.endpoint().common_level(link).map(Level::new);
+                    if level.is_some_and(|level| level.has(Feature::Reservations)) {
+                        self.transport.reply_to_client(link, &ServerMessage::Level(self.worker.mode().level));
+                    }
                     self.control.handle_map_request(&mut self.transport, &self.worker, link, *id, *held);
                 }
                 ClientMessage::Maintain { id, request } => {

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::codec::decode_whole;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Request, RequestBody};
-use haystack_wire::message::data::{Query, WATCHERS_MAX};
+use haystack_wire::message::data::WATCHERS_MAX;
 use haystack_wire::message::inspection::KeyName;
+use haystack_wire::message::query::{Query, Watch};
 use haystack_wire::message::splitting::{Distribution, PartitionReport};
 use haystack_wire::rng::Rng;
 use haystack_wire::sorted::SortedMap;
@@ -268,7 +268,7 @@ impl Worker {
         if store.watches().subscription_usage().max(group.watchers()) + group.pending_subscriptions()
             < WATCHERS_MAX / 10 * 9
             || !group.leads()
-            || !matches!(decode_whole(query, "query"), Ok(Query::Watch { from: None, .. }))
+            || !matches!(Query::of(query), Ok(Query::Watch(Watch { from: None, is_typed: false, .. })))
         {
             return false;
         }

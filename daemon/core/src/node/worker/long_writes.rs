@@ -12,7 +12,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, LogIndex};
 use haystack_wire::message::client::{Refusal, RequestBody};
-use haystack_wire::message::latch::Envelope;
+use haystack_wire::message::envelope::Envelope;
 
 use super::Worker;
 use super::throttle::{PERIOD, WAIT_MAX, Waiting, has_room};

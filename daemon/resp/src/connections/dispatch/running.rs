@@ -228,8 +228,8 @@ impl Connection {
         let share = self.deadline.saturating_since(self.started) / TIMEOUT_SHARE;
         walk.status.write().late_from = Some(self.started + share);
         // The cluster port lists only this daemon's slots, as a node of Redis Cluster does.
-        if self.session.port == Port::Standalone && shared.backend.limits.policy().escalates {
-            walk.require_atomicity();
+        if self.session.port == Port::Standalone {
+            walk.require_atomicity(&mut shared.backend);
         }
         let walking = Walking {
             status: walk.status.clone(),

@@ -20,7 +20,10 @@ impl Connection {
             self.review_trace(&shared.resends);
             if matches!(self.awaited, Some(Awaited::Unit(_))) {
                 self.flights.cancel(&mut shared.executor, &mut shared.backend, self.id);
-            } else if matches!(&self.awaited, Some(Awaited::Walk(it)) if it.status.read().is_flushing) {
+            } else if let Some(Awaited::Walk(walking)) = &self.awaited
+                && walking.status.read().is_flushing
+            {
+                walking.status.write().is_cancelled = true;
                 shared.backend.give_up(Owner::Connection(self.id));
             }
         }

@@ -9,7 +9,7 @@ use haystack_commands::protocol::Limit;
 use haystack_wire::Instant;
 use haystack_wire::ids::Version;
 use haystack_wire::message::data::{Item, Observed, Response, Wanted};
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::fetch::Fetch;
 
 use crate::execution::backend::{Failure, Outcome};
 use crate::execution::task::{Call, Io};
@@ -68,7 +68,7 @@ pub(crate) enum Purpose {
 
 pub(super) fn request(owners: &[String], needs_value: bool, is_peek: bool) -> Request {
     let keys = owners.iter().map(|owner| Wanted { key: registry_key(owner), needs_value }).collect();
-    Request::Keys(KeyRequest::Fetch { is_peek, keys, selections: Vec::new() })
+    Fetch { is_peek, ..Fetch::of(keys) }.into()
 }
 
 pub(super) fn items(outcome: Outcome) -> Result<Vec<Option<Item>>, Failure> {

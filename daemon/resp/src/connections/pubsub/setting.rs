@@ -9,7 +9,7 @@ use haystack_commands::native::{Change, Native, Output};
 use haystack_commands::op::Op;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Expiry, Observed, Response, Wanted};
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::fetch::Fetch;
 
 use crate::execution::audience::Audience;
 use crate::execution::backend::{Backend, Outcome, Owner, PubSubRequest};
@@ -42,7 +42,7 @@ impl Setting {
         if self.due.take_if(|due| *due <= backend.now).is_some() {
             // A peek involves only the leader, so it does not keep an idle partition's replicas busy.
             let keys = vec![Wanted { key: SETTING_KEY, needs_value: true }];
-            let request = Request::Keys(KeyRequest::Fetch { is_peek: true, keys, selections: Vec::new() });
+            let request = Request::from(Fetch::peek(keys));
             let changes = backend.audience.local().read().setting_changes;
             backend.submit(
                 Owner::PubSub(PubSubRequest::Setting(changes)),

@@ -1,8 +1,9 @@
 //! Sends a lone `HSET`, `SADD`, `ZADD` or push to the replicas without reading its key first
 //! (docs/internals/partitions.md#blind-writes).
 //!
-//! This is only a shortcut. If the partition declines the blind write, nothing has changed, and the unit runs as an
-//! optimistic transaction, which also produces every error reply.
+//! This is only a shortcut. The leader declines it if the store is nearly full, if the hash has deadlines, or if a lock, an
+//! optimistic transaction or a blocked pop is using the key. Nothing has changed then, and the unit runs as an optimistic
+//! transaction, which also produces every error reply.
 
 use std::time::Duration;
 

@@ -9,8 +9,7 @@
 //! 2. After a conflict it takes a renewable latch, which each further page extends to its keys. It gives the latch up if
 //!    it must wait for memory or a read stalls, since that could be a deadlock. A transaction that only reads pins its
 //!    collections (`optimistic/pins.rs`), and then lets the writers go on.
-//! 3. It searches for unacknowledged deliveries from the queues that it changes (`optimistic/unacked.rs`), and sends a
-//!    large commit. Without a latch, a result of up to 16,000 keys and 2 MiB is an ordinary commit. A unit that only
+//! 3. It sends a large commit. Without a latch, a result of up to 16,000 keys and 2 MiB is an ordinary commit. A unit that only
 //!    overwrites strings skips the read.
 //!
 //! The timeout applies to each request, and is at least 2.7 s. One step of the thread counts as 500 ms at most, so that a
@@ -28,7 +27,7 @@ use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 use super::Executor;
 use super::states::{State, WaitFor};
 use crate::execution::backend::{Backend, ConnectionId, Failure, Outcome, Owner, too_much_data};
-use crate::execution::optimistic::{check_key_count, fits_bulk_entry, removed_keys};
+use crate::execution::optimistic::{check_key_count, fits_bulk_entry, unacked_filter};
 use crate::execution::reservations::{RETRY_PERIOD, Wait, no_memory};
 use crate::execution::unit::{Contention, Kind, Step, Unit};
 
@@ -77,8 +76,7 @@ fn blind_writes(backend: &mut Backend, unit: &mut Unit) -> Result<Option<Blind>,
         }
         action => matches!(action, Action::Post { .. }),
     };
-    if !transaction.then.iter().all(is_blind) || backend.redelivers && !removed_keys(&transaction).is_empty()
-    {
+    if !transaction.then.iter().all(is_blind) || unacked_filter(backend, &transaction).is_some() {
         return Ok(None);
     }
     // Only the last write to a key counts. The sort is stable, and a post stays last.

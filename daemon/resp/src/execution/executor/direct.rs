@@ -12,14 +12,14 @@ use haystack_instrument::mutated;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::client::Write;
 use haystack_wire::message::data::{Action, Item, OpResult, Transaction, Verdict};
-use haystack_wire::message::latch::CommitOptions;
+use haystack_wire::message::envelope::CommitOptions;
 use rustc_hash::FxBuildHasher;
 
 use super::Executor;
 use super::blind_writes::sole_request;
 use super::states::State;
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Outcome, Owner};
-use crate::execution::optimistic::{check_key_count, removed_keys};
+use crate::execution::optimistic::{check_key_count, unacked_filter};
 use crate::execution::unit::Unit;
 
 /// Larger replies to writes are acknowledged at once, so that commands such as `GETDEL` free memory without delay.
@@ -72,7 +72,7 @@ fn rewrites_key(transaction: &Transaction) -> bool {
 #[inline]
 pub(super) fn direct_commit(backend: &Backend, transaction: Transaction, is_shared: bool) -> Commit {
     let is_merged = is_shared && rewrites_key(&transaction);
-    let no_unacked = if backend.redelivers { removed_keys(&transaction) } else { Default::default() };
+    let no_unacked = unacked_filter(backend, &transaction);
     Commit {
         options: CommitOptions { is_merged, no_unacked, ..CommitOptions::default() },
         ..transaction.into()

@@ -5,9 +5,7 @@
 //!
 //! A group commit never waits for a key, since that would delay its unrelated units:
 //!
-//! - Its commit is *tentative*. The leader refuses it before appending it if it would wait for a lock or a latch, if a
-//!   version that it tests has changed, or if an unapplied entry may write a tested key. This check only saves a round of
-//!   consensus, since the replicas test the versions again.
+//! - Its commit is *immediate*: the leader declines it if it would wait for a lock or a latch.
 //! - If its read takes over 2 ms, a marker (`markers.rs`) tells whether the read waits for a lock.
 
 use haystack_commands::op::Op;

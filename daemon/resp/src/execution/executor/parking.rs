@@ -12,7 +12,8 @@ use bytes::Bytes;
 use haystack_client_core::data::Request;
 use haystack_instrument::mutated;
 use haystack_wire::Instant;
-use haystack_wire::message::data::{AwaitedKey, Query};
+use haystack_wire::message::data::AwaitedKey;
+use haystack_wire::message::query::Query;
 
 use super::states::{State, States, WaitFor};
 use crate::IdMap;

@@ -47,14 +47,7 @@ fn executed(results: Vec<OpResult>) -> Outcome {
 fn start(limits: Limits) -> (Executor, Backend) {
     let mut rng = Rng::from_u64(1);
     let client = Client::new(Config::new(vec![([127, 0, 0, 1], 7400).into()]), NOW, rng.fork()).unwrap();
-    let mut backend = Backend::new(
-        client,
-        rng,
-        Default::default(),
-        Default::default(),
-        Default::default(),
-        Default::default(),
-    );
+    let mut backend = Backend::new(client, rng, Default::default(), Default::default(), Default::default());
     backend.limits = limits;
     (Executor::default(), backend)
 }

@@ -29,7 +29,8 @@ use haystack_commands::blocking::{Blocking, KeyState};
 use haystack_commands::limits::BLOCKED_KEY_BYTES;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::message::data::{AwaitedKey, Query, Response, WAIT_KEYS_MAX};
+use haystack_wire::message::data::{AwaitedKey, Response, WAIT_KEYS_MAX};
+use haystack_wire::message::query::Query;
 use haystack_wire::message::rows::Type;
 use haystack_wire::time::earliest;
 

@@ -7,6 +7,7 @@ use haystack_commands::limits::{Limits, Policy};
 use haystack_commands::protocol::Limit;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::LogIndex;
+use haystack_wire::level::Feature;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{Action, Op, Response, Test, Transaction};
 use haystack_wire::message::patch::PATCHED_BYTES_MAX;
@@ -52,8 +53,6 @@ impl Txn {
     }
 
     pub(super) fn prepare_bulk(&mut self) {
-        // No leader checks a large commit for unacknowledged deliveries.
-        self.fallbacks.searches_unacked = true;
         self.estimate_memory();
         // The ordinary lane has run the script without guesses, so another timeout needs no second run to be final.
         self.fallbacks.is_suspect =
@@ -132,7 +131,7 @@ impl Txn {
     /// Removes the conditions on absent keys that are neither written nor watched, and returns those keys with the
     /// positions of their reads. A commit without writes keeps them, since it follows a read that has left doubt.
     fn take_unlocked(&self, transaction: &mut Transaction, watched: &Absences) -> Vec<(Bytes, LogIndex)> {
-        if transaction.then.is_empty() {
+        if transaction.then.is_empty() || !self.level.has(Feature::Reservations) {
             return Vec::new();
         }
         // The conditions are in the order of their keys, so one walk finds all their reads.
@@ -143,7 +142,9 @@ impl Txn {
             let is_idle = condition.test == Test::Absent
                 && !self.evaluation.buffer.is_written(key)
                 && !watched.contains_key(key);
-            let read = is_idle.then(|| seen.find(|(other, _)| *other == key)?.1.absent_at()).flatten();
+            let read = is_idle.then(|| seen.find(|(other, _)| *other == key)).flatten();
+            // The deletion of an emptied queue is a write.
+            let read = read.filter(|(_, seen)| !seen.is_emptied).and_then(|(_, seen)| seen.absent_at());
             unlocked.extend(read.map(|at| (key.clone(), at)));
             read.is_none()
         });

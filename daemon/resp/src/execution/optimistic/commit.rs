@@ -1,22 +1,12 @@
 //! Ends an optimistic transaction: commits its writes and messages, or validates its reads.
 //!
-//! A commit tests the version of each key that the optimistic transaction has read. Two additions to the native
-//! protocol close the gaps in that test. `Touch` changes an expiry and the version together, so that the version covers
-//! both. `Observe` reports since when a key has been absent, and a guard extends that check up to the commit.
+//! A commit tests the version of each key that the optimistic transaction has read. `Touch` changes an expiry and the version
+//! together, so that the version covers both. What has no version is covered by the commit's *guard*
+//! (docs/internals/partitions.md#reservations): the [scopes](super::scopes) that it has listed, and the absent keys that it
+//! watches, which may have been set and deleted again.
 //!
-//! # Guards
-//!
-//! An absent key has no version, so no condition can tell that it was set and deleted again between a read and a commit.
-//! `WATCH` must notice that. A *guard* on a `Prepare` or `Execute` names such keys, and the log position of their read.
-//! Just before the leader appends the call (`daemon/core/src/group/guards.rs`), it declines the call in these cases:
-//!
-//! - A key exists, or a record of it that was written since that position has been removed.
-//! - An unapplied entry of another write or transaction may set a key.
-//!
-//! The guard is not logged, yet it holds through a change of leader, because an entry is decided only together with those
-//! before it. After a refusal, the optimistic transaction takes a latch and reads again, and that read decides whether
-//! `EXEC` aborts. A leader knows the removals of recently watched keys exactly (`daemon/store/src/removals.rs`). To its
-//! successor, an untouched key can appear changed.
+//! A guard also fails for an unapplied entry that turns out to change nothing. The transaction therefore takes a latch and reads
+//! again, and only that read decides whether `EXEC` aborts.
 
 use bytes::Bytes;
 use haystack_client_core::data::{Absences, Answer, Commit};
@@ -24,9 +14,10 @@ use haystack_commands::limits::DELIVERED_ENTRIES_WHEN_FULL;
 use haystack_commands::protocol::Limit;
 use haystack_commands::pubsub::{add_post, database_of_mailbox};
 use haystack_instrument::{mutate, mutated};
+use haystack_wire::level::Feature;
 use haystack_wire::message::client::Decline;
 use haystack_wire::message::data::{Op, Transaction, Verdict};
-use haystack_wire::message::latch::CommitOptions;
+use haystack_wire::message::envelope::CommitOptions;
 
 use super::bulk::fits_entry;
 use super::receipts::receipts;
@@ -78,16 +69,13 @@ impl Txn {
         if !self.write_reports(cx) {
             return Ok(self.abandon());
         }
-        if self.fallbacks.searches_unacked
-            && self.evaluation.buffer.keys_with_unacked_changes().next().is_some()
-        {
+        if self.must_search_unacked(false) {
             return self.search_unacked(cx);
         }
         let then = self.take_changes();
         mutate!(cx.backend, DeliveryNotPending => let then = super::mutations::omit_pending(then, true));
         mutate!(cx.backend, AcknowledgedEntryKept => let then = super::mutations::omit_pending(then, false));
-        // Without a commit, no leader would report unacknowledged deliveries.
-        if then.is_empty() && self.evaluation.buffer.keys_with_unacked_changes().next().is_some() {
+        if self.must_search_unacked(then.is_empty()) {
             return self.search_unacked(cx);
         }
         self.commit(cx, then)
@@ -96,10 +84,17 @@ impl Txn {
     /// The changes to commit. The bulk lane evaluates again before any further commit, so its write buffer need not
     /// keep them.
     pub(super) fn take_changes(&mut self) -> Vec<Op> {
-        if !self.policy().commits_in_parts {
-            return self.changes();
+        let mut ops = if self.policy().commits_in_parts {
+            self.evaluation.buffer.take_changes(|key| self.inputs.seen[key].item.is_some())
+        } else {
+            self.changes()
+        };
+        if self.level.has(Feature::LinkedDeliveries) {
+            self.evaluation
+                .buffer
+                .mark_deletions(&mut ops, |key| self.inputs.seen.get(key).is_some_and(|it| it.is_emptied));
         }
-        self.evaluation.buffer.take_changes(|key| self.inputs.seen[key].item.is_some())
+        ops
     }
 
     fn changes(&self) -> Vec<Op> {
@@ -123,7 +118,7 @@ impl Txn {
                 return self.check_scopes(cx);
             }
             if self.scopes.is_empty() && (self.attempt.is_atomic || is_silent) {
-                return Ok(Progress::Done);
+                return self.check_scopes(cx);
             }
             // Behind predecessors, a commit of the conditions alone validates the reads, and lets the next transaction start.
             if !self.attempt.link.has_predecessors() {
@@ -205,6 +200,7 @@ impl Txn {
         };
         let options = CommitOptions {
             latch: self.latch.id,
+            guard: self.scopes.guard(&transaction)?,
             is_merged: self.evaluation.buffer.has_merged,
             // A full store refuses a merged commit that grows. Its commands then run alone, and only consumers succeed.
             is_draining: self.evaluation.writers.len() == 1
@@ -251,13 +247,10 @@ impl Txn {
             *delivered = DELIVERED_ENTRIES_WHEN_FULL.min(*delivered);
             return self.repeat_pass(cx);
         }
-        // A key was busy, or a guard failed. That also happens for a write that turns out to change nothing, so only the
-        // next read may abort `EXEC`.
         if let Ok(Answer::NeverApplies) | Err(Failure::Declined(Decline::Guard | Decline::Predecessors)) =
             outcome
         {
-            self.conflicts += 1;
-            return Ok(self.take_latch(cx));
+            return self.on_guard_failed(cx);
         }
         match outcome? {
             Answer::Executed { verdict: Verdict::Failed(_), .. } => {

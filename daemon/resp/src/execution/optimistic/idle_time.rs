@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
 use haystack_commands::buffer::Listed;
-use haystack_wire::message::data::{Query, Response};
+use haystack_wire::message::data::Response;
+use haystack_wire::message::query::Query;
 
 use crate::execution::backend::Failure;
 use crate::execution::task::{Call, Io};

@@ -11,7 +11,7 @@ use haystack_commands::limits::Limits;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::data::{Action, Condition, Op, Test};
 use haystack_wire::message::fetch::Pinning;
-use haystack_wire::message::rows::{Base, Index, RowState, Select, Type};
+use haystack_wire::message::rows::{Index, RowState, Select, Type};
 use haystack_wire::slot::slot_of;
 
 use crate::execution::backend::Backend;
@@ -237,14 +237,14 @@ impl Inputs {
     /// Whether an operation deletes a collection, or removes more of its rows than it sets.
     pub(super) fn is_drained_by(&self, Op { key, action }: &Op) -> bool {
         match action {
-            Action::Edit(edit) if edit.base == Base::Empty => self.collection(key).is_some_and(|stored| {
+            Action::Edit(edit) if edit.base.is_empty() => self.collection(key).is_some_and(|stored| {
                 Index::ALL.into_iter().map(|index| stored.progress(index).0).sum::<u64>()
                     > 2 * edit.rows.len() as u64
             }),
             Action::Edit(edit) => {
                 2 * edit.rows.iter().filter(|row| row.value.is_none()).count() > edit.rows.len()
             }
-            Action::Delete => self.collection(key).is_some(),
+            Action::Delete | Action::Emptied(_) => self.collection(key).is_some(),
             _ => false,
         }
     }

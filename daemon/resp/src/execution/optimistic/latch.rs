@@ -1,17 +1,15 @@
-//! An optimistic transaction's latch on its keys (docs/internals/partitions.md#latches). Safety depends on it only for
+//! An optimistic transaction's latch on its keys (docs/internals/partitions.md#reservations). Safety depends on it only for
 //! [scopes](super::scopes).
 //!
 //! A transaction commits on condition that the keys which it has read are unchanged, so it could lose to other writers
 //! forever. A *latch* reserves the keys at their leaders from the read to the commit. Latches are not logged, and a
 //! change of leader or view drops them. A lost latch costs only a retry.
 //!
-//! The request `Take` reserves and reads the keys, and other writes to them wait. Reads, fences, `Finish`, `Recover`,
-//! large commits and expiry ignore latches on keys. A *renewable* latch, which the bulk lane uses, lasts longer and can
-//! gain keys. `wire/src/message/latch.rs` defines the requests.
+//! A read with a latch reserves its keys, and other writes to them wait. Reads, fences, `Finish`, `Recover`, large commits and
+//! expiry ignore latches on keys. A *renewable* latch, which the bulk lane uses, lasts longer and can gain keys.
 //!
-//! At the leader, plain writes, `Execute`, `Prepare` and `Take` share one queue (`daemon/core/src/group/latches.rs`),
-//! and get each key in order of arrival. A request that is refused as `Overloaded` keeps its place for its keys if it
-//! is retried within 1 s.
+//! At the leader, writes and latches share one queue (`daemon/core/src/group/latches.rs`), and get each key in order of
+//! arrival. A request that is refused as `Overloaded` keeps its place for its keys if it is retried within 1 s.
 //!
 //! A transaction takes its latches in slot order, like locks. If it needs a busy key outside its latch, it gives
 //! the latch up, so waiting cannot deadlock.
@@ -20,15 +18,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client_core::data::Request;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
-use haystack_wire::message::data::Wanted;
-use haystack_wire::message::fetch::{Hold, KeyRequest, Selector};
 
 use super::Context;
-
-const RENEWAL_PERIOD: Duration = Duration::from_millis(500);
+use crate::execution::scopes::{RENEWAL_PERIOD, renewal};
 
 #[derive(Debug, Default)]
 pub(in crate::execution) struct Latch {
@@ -71,11 +65,6 @@ impl Latch {
             return;
         };
         self.renew_at = cx.now + RENEWAL_PERIOD;
-        for key in self.granted.values().cloned() {
-            let keys = vec![Wanted { key, needs_value: false }];
-            let take =
-                KeyRequest::Take { latch, hold: Hold::Renewable, keys, selections: vec![Selector::Look] };
-            let _ = cx.backend.client.submit(cx.now, Request::Keys(take), self.renew_at);
-        }
+        self.granted.values().for_each(|key| cx.backend.notify(renewal(latch, key.clone()), RENEWAL_PERIOD));
     }
 }

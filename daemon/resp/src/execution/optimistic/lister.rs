@@ -1,6 +1,6 @@
 //! Reads the listings that an optimistic transaction's pass has missed, one request at a time.
 //!
-//! A latch on [scopes](super::scopes) keeps the listings valid.
+//! A listing is valid only while its [scopes](super::scopes) are reserved.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +8,15 @@ use haystack_commands::buffer::{Listed, Listing, Listings};
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::{Reply, SYNTAX, lowercase};
 use haystack_wire::message::caches::Scope;
+use haystack_wire::message::query::Query;
+use haystack_wire::message::reservation::{Reserve, Reserved, SCOPES_MAX, contains};
 
 use super::idle_time::read_idle_time;
 use crate::execution::backend::{Backend, Failure};
 use crate::execution::cursors::Cursors;
 use crate::execution::keyspace::Keyspace;
-use crate::execution::scan::{Goal, Status, Walk};
+use crate::execution::scan::{Goal, Status, Walk, lists_keys};
+use crate::execution::scopes::{ask_all, plan};
 use crate::execution::task::{Io, Task};
 
 /// A page of `SCAN` examines at least this many keys, since all requests of a transaction share one timeout.
@@ -27,6 +30,8 @@ pub(in crate::execution) struct Lister {
     pub(super) results: Locked<Listings>,
     /// The status of the unfinished listing.
     pub(super) status: Locked<Status>,
+    /// Unless the transaction has a latch on its scopes, the reservations of those listings.
+    pub(super) reserved: Option<Locked<Vec<Reserved>>>,
     cursors: Locked<Cursors>,
     may_have_unacked: bool,
     bytes_max: usize,
@@ -53,11 +58,13 @@ impl Lister {
         backend: &Backend,
         missed: BTreeSet<Listing>,
         earlier: Listings,
+        reserved: Option<Vec<Reserved>>,
         bytes_max: usize,
     ) -> (Self, Task<Result<(), Failure>>) {
         let lister = Self {
             results: Locked::new(earlier),
             status: Locked::default(),
+            reserved: reserved.map(Locked::new),
             cursors: backend.cursors.clone(),
             may_have_unacked: backend.redelivers,
             bytes_max,
@@ -97,11 +104,29 @@ impl Lister {
             Ok(walk) => walk.with_bytes_max(self.bytes_max),
             Err(error) => return listed(&error),
         };
+        if let Some(reserved) = &self.reserved {
+            reserve(io, reserved, walk.keyspace.scopes()).await?;
+        }
         walk.status = self.status.clone();
         walk.run(io).await?;
         self.status.write().bytes = 0;
         listed(&walk.finish(&mut self.cursors.write()))
     }
+}
+
+/// Reserves the scopes that lie outside the earlier ones.
+async fn reserve(io: &Io, reserved: &Locked<Vec<Reserved>>, mut scopes: Vec<Scope>) -> Result<(), Failure> {
+    scopes.retain(|scope| !reserved.read().iter().any(|it| contains(&it.scope, scope)));
+    let requests = plan(&*io.map().await?, None, &scopes, Vec::new());
+    if reserved.read().len() + requests.iter().map(|it| it.scopes.len()).sum::<usize>() > SCOPES_MAX {
+        return Err(lists_keys());
+    }
+    let positions =
+        ask_all(io, requests.iter().cloned().map(Query::Reserve).collect()).await?.ok_or_else(lists_keys)?;
+    for (Reserve { slots, scopes, .. }, since) in requests.into_iter().zip(positions) {
+        reserved.write().extend(scopes.into_iter().map(|scope| Reserved { slots, scope, since }));
+    }
+    Ok(())
 }
 
 /// The scopes that a listing reads. One with invalid words has none.

@@ -15,6 +15,7 @@ use haystack_commands::protocol::{Limit, LimitError};
 use haystack_commands::script::{Batch, Call, Guessing, Outcome, Quota};
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
+use haystack_wire::level::Feature;
 use haystack_wire::message::rows::Select;
 
 use super::evaluation::Evaluation;
@@ -42,6 +43,8 @@ const PASSES_BEFORE_IMITATION: u32 = 4;
 const STRICT_PASSES_MAX: u32 = 32;
 /// The most undeclared keys for which a unit queues.
 const HOT_KEYS_MAX: usize = 64;
+/// A unit whose listings take more memory moves to the bulk lane, where a writer cannot make it start again.
+const ORDINARY_LISTED_BYTES_MAX: usize = 64 << 10;
 /// Each pass or demand reads ahead four times as far as the one before, up to this many rows.
 const AHEAD_ROWS_MAX: u32 = 4096;
 
@@ -62,7 +65,7 @@ impl Txn {
         is_atomic: bool,
     ) -> TxnResult {
         self.inputs.reset(&self.units, seen);
-        self.inputs.may_have_unacked = cx.backend.redelivers;
+        self.inputs.may_have_unacked = cx.backend.redelivers || self.level.has(Feature::LinkedDeliveries);
         self.inputs.outbox.classes = cx.backend.audience.classes();
         self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
         // A read that may precede the connection's earlier write must be validated after it.
@@ -190,7 +193,12 @@ impl Txn {
         } else {
             self.attempt.is_atomic &= self.inputs.needs.is_empty();
             let earlier = self.inputs.listings.clone();
-            self.list(cx, Lister::start(cx.backend, listings, earlier, self.inputs.limits.result_bytes), None)
+            let reserved = self.scopes.is_empty().then(|| self.scopes.reserved.clone());
+            self.list(
+                cx,
+                Lister::start(cx.backend, listings, earlier, reserved, self.inputs.limits.result_bytes),
+                None,
+            )
         }
     }
 
@@ -205,7 +213,11 @@ impl Txn {
         let calls = (|tag| Owner::Part(Reader::Txn(self.id), tag), self.deadline);
         let ended = task.resume(cx.backend, calls, answer).transpose()?;
         self.read_bytes += lister.results.read().bytes - before;
-        if self.read_bytes + lister.status.read().bytes > self.inputs.limits.result_bytes {
+        let unfinished_bytes = lister.status.read().bytes;
+        if self.read_bytes + unfinished_bytes > self.inputs.limits.result_bytes
+            || self.policy().escalates
+                && lister.results.read().bytes + unfinished_bytes > ORDINARY_LISTED_BYTES_MAX
+        {
             cx.backend.cancel_reads(Reader::Txn(self.id));
             return Err(Failure::too_large(&self.inputs.limits));
         }
@@ -216,6 +228,7 @@ impl Txn {
             return Ok(Progress::Waits);
         }
         self.inputs.listings = std::mem::take(&mut lister.results.write());
+        self.scopes.reserved = lister.reserved.map(|it| std::mem::take(&mut *it.write())).unwrap_or_default();
         if self.evaluation.buffer.misses.is_empty() {
             self.evaluation.repeat(&self.inputs, self.attempt.passes >= SHARED_PASSES_MAX);
             self.evaluate(cx)

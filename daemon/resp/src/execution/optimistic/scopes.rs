@@ -1,7 +1,11 @@
 //! Makes a unit's listings take effect at the same instant as its reads and writes.
 //!
-//! The set of keys has no version that a commit could test. An optimistic transaction that lists therefore moves to the
-//! bulk lane, and keeps other writers out of its *scopes*: a database and the literal prefix of each pattern.
+//! The set of keys has no version that a commit could test. A transaction that lists therefore reserves its *scopes* first:
+//! a database and the literal prefix of each pattern.
+//!
+//! In the ordinary lane, a write breaks that reservation. The transaction commits with a guard, which only a partition with all
+//! its scopes can test. One without writes validates its keys, and then has each leader check the reservation. If that fails,
+//! or the listings are long, the unit moves to the bulk lane. There it keeps other writers out:
 //!
 //! 1. The transaction takes a latch on its scopes and known keys, one partition after another in slot order. Each leader
 //!    grants it once the earlier writes are applied and the scopes have no locks (daemon/core/src/group/latches/scopes.rs).
@@ -22,25 +26,24 @@
 //! A transaction whose complete latches keep failing widens its scopes, in the end to all databases. Nothing then lies
 //! outside its latch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use haystack_client_core::data::{Answer, Request};
+use haystack_client_core::data::Request;
 use haystack_commands::buffer::{Listing, Listings};
 use haystack_commands::locked::Locked;
 use haystack_instrument::mutate;
 use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;
+use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::caches::Scope;
-use haystack_wire::message::data::{Action, Condition, Op, Pattern, Response, Wanted};
-use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::data::{Action, Condition, Op, Transaction};
 use haystack_wire::message::flush::covers;
+use haystack_wire::message::query::Query;
+use haystack_wire::message::reservation::{Check, Guard, Reserved};
 use haystack_wire::message::rows::Base;
-use haystack_wire::message::scope::{KEYS_MAX, SCOPES_MAX, ScopeRequest, Step, contains};
 use haystack_wire::slot::slot_of;
-use haystack_wire::unacked::unacked_tag;
 
 use super::evaluation::Evaluation;
 use super::lister::scopes_of;
@@ -48,19 +51,16 @@ use super::{Context, Phase, Progress, Txn, TxnResult};
 use crate::execution::backend::{Failure, Outcome, Owner, Reader};
 use crate::execution::bulk_wait::BulkWait;
 use crate::execution::scan::lists_keys;
+use crate::execution::scopes::{add, ask_all, key_in, merge, plan, position, probe};
 use crate::execution::snapshot::Mode;
-use crate::execution::task::{Call, Io, Task};
+use crate::execution::task::{Io, Task};
 
 /// After this many latches, a transaction merges its scopes in each database into their common prefix.
 const EXACT_LATCHES: u32 = 2;
 /// After this many latches, it takes all databases.
 const MERGED_LATCHES: u32 = 4;
-/// The most bytes of keys in one request for a latch. Further keys are reserved without waiting, when they are read.
-const KEY_BYTES_MAX: usize = 256 << 10;
-/// The most requests that a transaction sends to all partitions at a time.
-const IN_FLIGHT_MAX: usize = 64;
 
-/// Ends with whether the latch is intact.
+/// Ends with whether the reservations are intact.
 pub(in crate::execution) type ScopeTask = Task<Result<bool, Failure>>;
 
 /// A partition in which a transaction has asked for its latch.
@@ -74,7 +74,9 @@ struct Visit {
 
 #[derive(Debug, Default)]
 pub(super) struct Scopes {
-    /// None contains another. Empty unless the transaction lists keys.
+    /// The scopes that the transaction has reserved in the ordinary lane, in each of their partitions.
+    pub(super) reserved: Vec<Reserved>,
+    /// The scopes of its latch in the bulk lane. None contains another.
     list: Vec<Scope>,
     /// The partitions of the current latch so far.
     visits: Locked<Vec<Visit>>,
@@ -82,11 +84,6 @@ pub(super) struct Scopes {
     pub(super) latches: u32,
     /// How many of them a split or a new view cut short before they were complete. Wider scopes would not have helped.
     interrupted: u32,
-}
-
-/// A key that routes a request to a partition. No transaction locks the tag of a slot's unacknowledged deliveries.
-fn key_in(slots: SlotRange) -> Bytes {
-    Bytes::copy_from_slice(&unacked_tag(slots.first))
 }
 
 impl Scopes {
@@ -98,35 +95,10 @@ impl Scopes {
         !self.is_empty() && covers(&self.list, key)
     }
 
-    /// Adds a scope, and returns whether it has further keys.
-    fn add(&mut self, scope: Scope) -> bool {
-        let is_new = !self.list.iter().any(|own| contains(own, &scope));
-        if is_new {
-            self.list.retain(|own| !contains(&scope, own));
-            self.list.push(scope);
-        }
-        if self.list.len() > SCOPES_MAX {
-            self.merge();
-        }
-        is_new
-    }
-
-    fn merge(&mut self) {
-        self.list.sort();
-        self.list.dedup_by(|later, first| {
-            let is_merged = later.database == first.database;
-            if is_merged {
-                let common = first.prefix.iter().zip(&later.prefix).take_while(|(a, b)| a == b).count();
-                first.prefix.truncate(common);
-            }
-            is_merged
-        });
-    }
-
     fn begin_latch(&mut self) {
         match self.latches - self.interrupted {
             ..EXACT_LATCHES => {}
-            EXACT_LATCHES..MERGED_LATCHES => self.merge(),
+            EXACT_LATCHES..MERGED_LATCHES => merge(&mut self.list),
             _ => self.list = Database::all().map(Scope::of).collect(),
         }
         self.latches += 1;
@@ -142,61 +114,27 @@ impl Scopes {
         }
     }
 
-    pub(super) fn checks(&self, latch: u64) -> Vec<ScopeRequest> {
+    pub(super) fn checks(&self, latch: u64) -> Vec<Check> {
         let check = |visit: &Visit| {
-            let step = Step::Check { since: visit.since? };
-            visit.has_scopes.then_some(ScopeRequest { latch, slots: visit.slots, step })
+            let latch = Some((latch, visit.since?));
+            visit.has_scopes.then(|| Check { latch, ..Check::of(visit.slots) })
         };
         self.visits.read().iter().filter_map(check).collect()
     }
-}
 
-/// The request for each partition with scopes or keys, in slot order. Earlier keys have priority for the room in a request.
-fn plan(map: &PartitionMap, latch: u64, scopes: &[Scope], keys: Vec<Bytes>) -> Vec<ScopeRequest> {
-    let mut keys_by_slot: BTreeMap<_, (Vec<Bytes>, usize)> = BTreeMap::new();
-    for key in keys {
-        let (own, bytes) =
-            keys_by_slot.entry(map.partition_of(slot_of(&key)).map(|it| it.first)).or_default();
-        *bytes += key.len();
-        if own.len() < KEYS_MAX && *bytes <= KEY_BYTES_MAX {
-            own.push(key);
-        }
-    }
-    let requests = map.partitions.iter().filter_map(|partition| {
-        let slots = partition.slots();
-        let may_have_keys = |scope: &&Scope| {
-            let slot = Pattern::Prefix(scope.stored_prefix()).slot();
-            slot.is_none_or(|slot| (slots.first..=slots.last).contains(&slot))
+    /// The guard for a commit. Fails if its primary partition could not test the reservations, or would not append an entry.
+    pub(super) fn guard(&self, transaction: &Transaction) -> Result<Guard, Failure> {
+        let is_testable = |Reserved { slots, .. }: &Reserved| {
+            !transaction.then.is_empty()
+                && transaction
+                    .primary()
+                    .is_some_and(|(key, _)| (slots.first..=slots.last).contains(&slot_of(key)))
         };
-        let scopes: Vec<_> = scopes.iter().filter(may_have_keys).cloned().collect();
-        let (keys, _) = keys_by_slot.remove(&Some(slots.first)).unwrap_or_default();
-        let is_needed = !scopes.is_empty() || !keys.is_empty();
-        is_needed.then_some(ScopeRequest { latch, slots, step: Step::Take { scopes, keys } })
-    });
-    requests.collect()
-}
-
-/// The log position in the answer to a request for scopes, or to a probe. `None` if the latch has ended, or the partition has split.
-fn position(outcome: Outcome) -> Result<Option<LogIndex>, Failure> {
-    match outcome {
-        Ok(Answer::Response(Response::Held(at) | Response::Observed { at, .. })) => Ok(Some(at)),
-        Ok(Answer::Response(Response::Ended)) | Err(Failure::Split) => Ok(None),
-        Ok(_) => Err(Failure::unexpected()),
-        Err(failure) => Err(failure),
-    }
-}
-
-/// Sends requests in parallel, and returns whether all are answered with a position.
-async fn ask_all(io: &Io, requests: Vec<Request>) -> Result<bool, Failure> {
-    for batch in requests.chunks(IN_FLIGHT_MAX) {
-        batch.iter().for_each(|request| io.send(0, Call::Request(request.clone())));
-        for _ in batch {
-            if position(io.receive().await.1)?.is_none() {
-                return Ok(false);
-            }
+        if !self.reserved.iter().all(is_testable) {
+            return Err(lists_keys());
         }
+        Ok(Guard { scopes: self.reserved.clone(), ..Guard::default() })
     }
-    Ok(true)
 }
 
 async fn take(
@@ -205,22 +143,17 @@ async fn take(
     wanted: (Vec<Scope>, Vec<Bytes>),
     visits: Locked<Vec<Visit>>,
 ) -> Result<bool, Failure> {
-    let requests = plan(&*io.map().await?, latch, &wanted.0, wanted.1);
-    // A transaction that cannot succeed, because a later partition is down, must not stop the writers of the earlier ones.
-    let probe = |request: &ScopeRequest| {
-        let keys = vec![Wanted { key: key_in(request.slots), needs_value: false }];
-        Request::Keys(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() })
-    };
-    if !ask_all(&io, requests.iter().skip(1).map(probe).collect()).await? {
+    let requests = plan(&*io.map().await?, Some(latch), &wanted.0, wanted.1);
+    if !probe(&io, &requests).await? {
         return Ok(false);
     }
     let wait = BulkWait::begin(&io);
     for (at, request) in requests.into_iter().enumerate() {
         let slots = request.slots;
-        let has_scopes = matches!(&request.step, Step::Take { scopes, .. } if !scopes.is_empty());
+        let has_scopes = !request.scopes.is_empty();
         visits.write().push(Visit { slots, has_scopes, since: None });
         // The repeated request keeps its place in the leader's queue.
-        let since = position(wait.call(&io, slots.first, Request::Scope(Box::new(request))).await)?;
+        let since = position(wait.call(&io, slots.first, Request::Query(Query::Reserve(request))).await)?;
         visits.write()[at].since = since;
         if since.is_none() {
             return Ok(false);
@@ -235,7 +168,7 @@ fn keys_built_on(Op { key, action }: &Op) -> impl Iterator<Item = &Bytes> {
         Action::Edit(edit) if let Base::Moved(source) = &edit.base => Some(source),
         _ => None,
     };
-    (*action != Action::Delete).then_some(key).into_iter().chain(source)
+    (!action.is_removal()).then_some(key).into_iter().chain(source)
 }
 
 impl Txn {
@@ -250,13 +183,14 @@ impl Txn {
             return Ok(false);
         }
         if !self.policy().renews_latches {
-            return Err(lists_keys());
+            let may_reserve = self.level.has(Feature::Reservations) && !self.is_merged();
+            return if may_reserve { Ok(false) } else { Err(lists_keys()) };
         }
         let is_first = self.scopes.is_empty();
         let mut has_grown = false;
         for scope in listings.iter().flat_map(|listing| scopes_of(cx.backend, listing)) {
             mutate!(cx.backend, ListingOutsideScope if !is_first => continue);
-            has_grown |= self.scopes.add(scope);
+            has_grown |= add(&mut self.scopes.list, scope);
         }
         Ok(has_grown || !is_first && !self.latch.is_held())
     }
@@ -341,13 +275,26 @@ impl Txn {
 
     /// Ends a transaction without writes, whose keys outside its scopes are validated.
     pub(super) fn check_scopes(&mut self, cx: &mut Context<'_>) -> TxnResult {
-        if self.scopes.is_empty() {
-            return Ok(Progress::Done);
-        }
-        let Some(latch) = self.latch.id else { return Ok(self.take_latch(cx)) };
-        let checks =
-            self.scopes.checks(latch).into_iter().map(|check| Request::Scope(Box::new(check))).collect();
-        self.on_checking(cx, Task::new(async move |io| ask_all(&io, checks).await), None)
+        let checks = match self.latch.id {
+            Some(latch) if !self.scopes.is_empty() => self.scopes.checks(latch),
+            None if !self.scopes.is_empty() => return Ok(self.take_latch(cx)),
+            _ if self.scopes.reserved.is_empty() => return Ok(Progress::Done),
+            _ => {
+                self.scopes.reserved.sort_by_key(|it| it.slots.first);
+                let partitions = self.scopes.reserved.chunk_by(|a, b| a.slots == b.slots);
+                partitions
+                    .map(|scopes| Check { scopes: scopes.to_vec(), ..Check::of(scopes[0].slots) })
+                    .collect()
+            }
+        };
+        let checks = checks.into_iter().map(Query::Check).collect();
+        self.on_checking(cx, Task::new(async move |io| Ok(ask_all(&io, checks).await?.is_some())), None)
+    }
+
+    /// Starts again after a reservation was found broken.
+    pub(super) fn on_guard_failed(&mut self, cx: &mut Context<'_>) -> TxnResult {
+        self.conflicts += 1;
+        if self.scopes.reserved.is_empty() { Ok(self.take_latch(cx)) } else { Err(lists_keys()) }
     }
 
     pub(super) fn on_checking(
@@ -362,10 +309,7 @@ impl Txn {
                 Progress::Waits
             }
             Some(true) => Progress::Done,
-            Some(false) => {
-                self.conflicts += 1;
-                self.take_latch(cx)
-            }
+            Some(false) => self.on_guard_failed(cx)?,
         })
     }
 }
@@ -379,7 +323,7 @@ mod tests {
         let mut scope = Scope::of(Database::default());
         scope.prefix = Bytes::from("seat:");
         let mut scopes = Scopes::default();
-        scopes.add(scope.clone());
+        add(&mut scopes.list, scope.clone());
         for _ in 0..2 * MERGED_LATCHES {
             scopes.begin_latch();
             scopes.interrupted += 1;

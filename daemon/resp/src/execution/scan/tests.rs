@@ -9,6 +9,7 @@ use haystack_wire::ids::{ClusterId, Epoch, GroupId, HistoryId, ViewId};
 use haystack_wire::message::census::{Census, KeyCounts};
 use haystack_wire::message::data::{Item, UNCOMMITTED, Verdict};
 use haystack_wire::message::directory::{GroupView, Partition};
+use haystack_wire::message::query::List;
 use haystack_wire::slot::slot_of;
 
 use super::*;
@@ -89,7 +90,9 @@ impl Store {
             walk,
             |_| map(),
             |request| {
-                let Request::Query(Query::List { after, limit, .. }) = request else { panic!("no listing") };
+                let Request::Query(Query::List(List { after, limit, .. })) = request else {
+                    panic!("no listing")
+                };
                 self.requests += 1;
                 let rest = &self.keys[self.keys.partition_point(|key| Some(key) <= after.as_ref())..];
                 page(rest.iter(), (limit as usize / 16).max(1))
@@ -186,9 +189,9 @@ fn walk_across_splits(goal: Goal, keys: &[Bytes], split_after: usize) -> Walk {
             let slots = map(requests.get()).partition_of(slot).unwrap().slots();
             census(slots, keys_in(slots).count())
         }
-        Request::Query(
-            Query::List { slots, prefix, after, .. } | Query::ListFlushable { slots, prefix, after, .. },
-        ) => page(keys_in(slots).filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 1),
+        Request::Query(Query::List(List { slots, prefix, after, .. })) => {
+            page(keys_in(slots).filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 1)
+        }
         other => panic!("{other:?}"),
     })
 }
@@ -211,9 +214,9 @@ fn walk_in_pages(walk: Walk, keys: &mut BTreeSet<Bytes>) -> (Walk, usize) {
     let answer = |request| {
         requests += 1;
         match request {
-            Request::Query(
-                Query::List { prefix, after, .. } | Query::ListFlushable { prefix, after, .. },
-            ) => page(keys.iter().filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 2),
+            Request::Query(Query::List(List { prefix, after, .. })) => {
+                page(keys.iter().filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 2)
+            }
             Request::Commit(deletes) => {
                 keys.retain(|key| deletes.transaction.then.iter().all(|op| op.key != key));
                 Ok(Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(Vec::new()) })

@@ -71,12 +71,14 @@ fn a_job_that_no_worker_has_read_returns_after_its_daemon_crashes() {
 fn the_jobs_of_a_queue_that_haystackctl_has_deleted_do_not_return() {
     let store = Store::start(&[]);
     let mut admin = store.raw(1);
-    for removal in ["delete z --db 3", "delete --prefix z --db 3"] {
-        assert_eq!(ask(&mut admin, "SELECT 3;ZADD z 1 a 2 b"), ":2");
+    // A queue whose only job is popped is an absent key.
+    let cases = ["delete z --db 3", "delete --prefix z --db 3"].map(|it| [(it, "1 a 2 b"), (it, "1 a")]);
+    for (removal, jobs) in cases.concat() {
+        assert!(ask(&mut admin, &format!("SELECT 3;ZADD z {jobs}")).starts_with(':'));
         let worker = hold(&store, 3, "BZPOPMIN z 0");
-        ctl(&store, removal);
+        store.cluster.ctl(&Vec::from_iter(removal.split(' ')));
         settle(&store, worker);
-        assert_eq!(ask(&mut admin, "EXISTS z"), ":0", "{removal}");
+        assert_eq!(ask(&mut admin, "EXISTS z"), ":0", "{removal} of {jobs}");
     }
 }
 

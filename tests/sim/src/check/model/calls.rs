@@ -1,12 +1,14 @@
 //! Models the calls of feature level 3. Unlike the store, the model removes a key as soon as it expires.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::ids::{LogIndex, SessionId, Version};
 use haystack_wire::message::caches::Victim;
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{
-    Call, Change, Condition, Decision, EventKind, Expiry, Item, OpResult, Remote, Test, Transaction,
+    Action, Call, Change, Condition, Decision, EventKind, Expiry, Item, OpResult, Remote, Test, Transaction,
     TransactionId, Update, Verdict,
 };
 use haystack_wire::message::forward::{Number, Receipt, reply_in, wrap_reply};
@@ -86,7 +88,7 @@ impl Model {
                             had_ttl: self.deadlines.contains_key(&key),
                             time: crate::clock::time(),
                         });
-                        self.change(index, &key, &Change::Delete);
+                        self.change_all(index, &[(&key, Change::Delete)]);
                         self.committed.push((key, Change::Delete));
                         self.rare.keys_evicted += 1;
                     }
@@ -191,6 +193,7 @@ impl Model {
                 })
                 .or_else(|| self.revoked_lock(transaction, key)),
         });
+        let changed: BTreeSet<_> = changes.iter().map(|(key, _)| *key).collect();
         let mut updates = Vec::new();
         let mut local = Vec::new();
         for (key, change) in changes {
@@ -208,6 +211,23 @@ impl Model {
             match locked(key) {
                 Some(locked) => updates.push(Update { key: key.clone(), lock: locked.taken_at(), change }),
                 None => local.push((key, change)),
+            }
+        }
+        // An absent key may be an emptied queue, which its participant marks as a collection.
+        let ops = match &verdict {
+            Verdict::Then(_) if self.passes_on => &transaction.then[..],
+            Verdict::Otherwise(_) if self.passes_on => &transaction.otherwise,
+            _ => &[],
+        };
+        let deleted: BTreeSet<_> =
+            ops.iter().filter(|op| op.action == Action::Delete).map(|op| &op.key).collect();
+        for key in deleted.into_iter().filter(|key| !changed.contains(key)) {
+            match locked(key) {
+                Some(locked) if locked.is_collection() => {
+                    updates.push(Update { key: key.clone(), lock: locked.taken_at(), change: Change::Delete })
+                }
+                Some(_) => {}
+                None => local.push((key, Change::Delete)),
             }
         }
         self.change_all(index, &local);
@@ -269,7 +289,7 @@ impl Model {
             }
             _ if !exists => return,
             Change::Expire(expiry) => *expiry,
-            Change::Delete => {
+            Change::Delete | Change::Emptied(_) => {
                 self.collections.remove(key);
                 self.record(index, key, EventKind::Deleted);
                 Expiry::Never

@@ -88,7 +88,7 @@ pub(crate) fn take_edited(
     for (key, change) in changes {
         let (key, Change::Edit(edit)): (&Bytes, _) = (key.borrow(), change) else { continue };
         let base = match &edit.base {
-            Base::Empty => None,
+            Base::Empty | Base::Deleted => None,
             Base::Own => collections.remove(key),
             Base::Moved(source) | Base::Adopted(source) => collections.remove(source),
         };
@@ -100,6 +100,7 @@ pub(crate) fn take_edited(
 impl Model {
     /// Applies a transaction's changes to this partition. Every edit starts from the state before the transaction.
     pub(super) fn change_all(&mut self, index: u64, changes: &[(&Bytes, Change)]) {
+        self.pass_on(index, changes);
         let mut edited = take_edited(&mut self.collections, changes);
         edited.iter_mut().for_each(|(_, collection)| collection.fix_deadlines(self.clock));
         changes.iter().for_each(|(key, change)| self.change(index, key, change));

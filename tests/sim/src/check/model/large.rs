@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::{LogIndex, SessionId, Slot};
+use haystack_wire::internal::is_draft;
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{Action, Change, Decision, EventKind, TransactionId, Verdict};
 use haystack_wire::message::large::{Expected, LARGE_SEQ, LargeCall, Piece, Step, Target};
@@ -143,7 +144,7 @@ pub(crate) fn decide(models: &mut [&mut Model], id: TransactionId) -> Result<Com
     for (key, change) in &changes {
         models[owners[key]].large.outcomes.insert(key.clone(), change.clone());
     }
-    Ok(Commit { time: crate::clock::time(), changes: changes.into_iter().collect() })
+    Ok(Commit::now(changes))
 }
 
 /// The one change to each key that has the effect of its pieces. An edit lists all rows of its collection.
@@ -151,11 +152,13 @@ fn net_changes(pieces: Vec<Piece>, mut collections: BTreeMap<Bytes, Collection>)
     const CREATED: &str = "a client edits a collection before it cuts, moves or joins rows";
     let mut changes = BTreeMap::new();
     let mut joined = Vec::new();
+    let mut deleted = BTreeSet::new();
     for Piece { key, step, .. } in pieces {
         match step {
             Step::Keep => {}
             Step::Change(change) => {
                 if let Change::Edit(edit) = &change {
+                    deleted.extend((edit.base == Base::Deleted).then(|| key.clone()));
                     let base = collections.remove(&key).filter(|_| edit.base == Base::Own);
                     collections.insert(key.clone(), Collection::edited(base, edit));
                 }
@@ -177,6 +180,7 @@ fn net_changes(pieces: Vec<Piece>, mut collections: BTreeMap<Bytes, Collection>)
             }
             Step::Cut(cut) => collections.get_mut(&key).expect(CREATED).cut(&cut),
             Step::Move(source) => {
+                deleted.extend((!is_draft(&source)).then(|| key.clone()));
                 let rows = collections.remove(&source).map(|source| source.rows).unwrap_or_default();
                 collections.get_mut(&key).expect(CREATED).rows = rows;
             }
@@ -185,7 +189,7 @@ fn net_changes(pieces: Vec<Piece>, mut collections: BTreeMap<Bytes, Collection>)
     for (key, collection) in collections {
         if let Some(Change::Edit(edit)) = changes.get_mut(&key) {
             let row = |((index, subkey), value)| RowState { index, subkey, value: Some(value) };
-            edit.base = Base::Empty;
+            edit.base = if deleted.contains(&key) { Base::Deleted } else { Base::Empty };
             edit.rows = collection.rows.into_iter().map(row).collect();
         }
     }

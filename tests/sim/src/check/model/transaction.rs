@@ -13,6 +13,8 @@ struct Draft {
     /// The last expiry that the transaction set. `Keep` if the stored deadline still applies.
     expiry: Expiry,
     is_changed: bool,
+    /// If its last removal keeps its unacknowledged deliveries, their expiry.
+    emptied: Option<Expiry>,
     /// Whether the key still holds its stored collection.
     is_collection: bool,
     edit: Option<Change>,
@@ -68,16 +70,17 @@ impl Draft {
             (Action::Post { .. }, _) => {}
             (Action::Expire(expiry), _) => self.expire(*expiry),
             (Action::Touch(expiry), Some(item)) => self.put(item.value, *expiry),
-            (Action::Delete, Some(_)) => {
+            (Action::Delete | Action::Emptied(_), Some(_)) => {
                 *self = Self {
                     item: None,
                     expiry: Expiry::Never,
                     is_changed: true,
+                    emptied: if let Action::Emptied(expiry) = action { Some(*expiry) } else { None },
                     is_collection: false,
                     edit: None,
                 }
             }
-            (Action::Touch(_) | Action::Delete, None) => {}
+            (Action::Touch(_) | Action::Delete | Action::Emptied(_), None) => {}
         }
         Ok(OpResult::Done { previous })
     }
@@ -87,7 +90,7 @@ impl Draft {
             return self.edit;
         }
         self.is_changed.then_some(match self.item {
-            None => Change::Delete,
+            None => self.emptied.map_or(Change::Delete, Change::Emptied),
             Some(Item { version: UNCOMMITTED, .. }) if self.is_collection => Change::Touch(self.expiry),
             Some(Item { value, version: UNCOMMITTED, .. }) => Change::Put { value, expiry: self.expiry },
             Some(_) => Change::Expire(self.expiry),
@@ -124,6 +127,7 @@ pub(crate) fn evaluate(
             item: read(&op.key),
             expiry: Expiry::Keep,
             is_changed: false,
+            emptied: None,
             is_collection: is_collection(&op.key),
             edit: None,
         };

@@ -33,7 +33,7 @@ impl Collection {
     /// A collection as it will be once its partition has applied `edit`.
     pub(super) fn edited(listed: Listed, edit: &Edit) -> Self {
         let owner = match &edit.base {
-            Base::Empty => None,
+            Base::Empty | Base::Deleted => None,
             Base::Own => Some(listed.key.clone()),
             Base::Moved(key) | Base::Adopted(key) => Some(key.clone()),
         };

@@ -3,6 +3,8 @@
 use haystack_fake::cluster::Cluster;
 use haystack_wire::ids::{GroupId, NodeId, Version};
 use haystack_wire::message::data::{EventKind, Item, Listed, UNCOMMITTED};
+use haystack_wire::message::query::List;
+use haystack_wire::message::query::Watch;
 use haystack_wire::rng::Rng;
 
 use super::*;
@@ -34,13 +36,15 @@ fn disturb(current: &mut PartitionMap, rng: &mut Rng) {
 
 /// Answers with up to three keys. Key `n` has expired unless it is a multiple of 3, and log entry `n` deletes it.
 fn answer(map: &PartitionMap, query: Query, rng: &mut Rng) -> Result<Answer, Error> {
-    let (Query::List { slots, .. } | Query::Watch { slots, .. }) = query else { panic!("{query:?}") };
+    let (Query::List(List { slots, .. }) | Query::Watch(Watch { slots, .. })) = query else {
+        panic!("{query:?}")
+    };
     let partition = map.partitions.iter().find(|partition| partition.slots() == slots);
     let partition = partition.ok_or(Usage::NoPartition { first: slots.first, last: slots.last })?;
     let own = (0..KEYS).filter(|n| contains(slots, slot_of(&key(*n))));
     let count = 1 + rng.below(3);
     Ok(Answer::Response(match query {
-        Query::List { after, .. } => {
+        Query::List(List { after, .. }) => {
             let rest = Vec::from_iter(own.filter(|n| Some(key(*n)) > after));
             let (met, beyond) = rest.split_at(rest.len().min(count as usize));
             let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
@@ -51,8 +55,8 @@ fn answer(map: &PartitionMap, query: Query, rng: &mut Rng) -> Result<Answer, Err
                 _ => Response::Page { at: LogIndex::ZERO, entries, more: !beyond.is_empty() },
             }
         }
-        Query::Watch { history, .. } if history != partition.history => Response::HistoryLost,
-        Query::Watch { from: Some(LogIndex(from)), .. } => {
+        Query::Watch(Watch { history, .. }) if history != partition.history => Response::HistoryLost,
+        Query::Watch(Watch { from: Some(LogIndex(from)), .. }) => {
             let next = from + 10 * count;
             let version = |n| Version { group: GroupId(1), index: LogIndex(n) };
             let event = |n| Event { key: key(n), version: version(n), kind: EventKind::Deleted };

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use haystack_wire::database::reserved_prefix;
-use haystack_wire::message::data::{Pattern, Query};
+use haystack_wire::message::data::Pattern;
+use haystack_wire::message::query::Query;
 
 use super::buffer::{Buffer, Goal, UnreadPage};
 use crate::data::Answer;

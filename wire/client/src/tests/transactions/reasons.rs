@@ -15,7 +15,7 @@ fn blind_write() -> Request {
 
 #[test]
 fn a_write_that_is_refused_after_a_lost_attempt_fails_only_once_it_is_fenced() {
-    let flush = Request::Flush(Flush::new(Slot(0), []).unwrap());
+    let flush = Request::Flush(Flush::new(Slot(0), []).unwrap(), None);
     let refusal = Refusal::Declined(Decline::BlindWrite);
     for request in [blind_write(), flush, Operation::put(key(0), "v").into(), increment(&[0])] {
         let mut sim = ClientSim::ready(1);

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::message::backup::*;
-use crate::message::data::{Change, Item, Kind, Listed, Query, TransactionId, Update};
+use crate::message::data::{Change, Item, Kind, Listed, TransactionId, Update};
+use crate::message::query::Query;
 use crate::message::rows::{Row, Type};
 
 /// Encodes as `05 40c8 07 0102`.

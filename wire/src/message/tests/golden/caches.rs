@@ -15,7 +15,8 @@ pub(super) fn rules() -> CacheRules {
 
 #[test]
 fn idle_time_query_and_its_response_match_golden_bytes() {
-    use crate::message::data::{Kind, Query, Response};
+    use crate::message::data::{Kind, Response};
+    use crate::message::query::Query;
 
     let query = Query::IdleTime(text("k"));
     assert_eq!(Kind::of(&encode_whole(&query)), Kind::Query);

@@ -8,6 +8,7 @@ use crate::message::caches::Victim;
 use crate::message::census::{Census, KeyCounts};
 use crate::message::data::*;
 use crate::message::flush::Flush;
+use crate::message::query::Query;
 use crate::message::rows::Type;
 use crate::message::tracking::{CachedKey, Prefixes, Step, TrackRequest};
 
@@ -141,49 +142,9 @@ fn calls() -> Vec<(Call, &'static str)> {
 }
 
 fn queries() -> Vec<(Query, &'static str)> {
-    let (history, pattern) = (HistoryId(1), Pattern::Prefix(text("p")));
     vec![
-        (Query::Read { keys: wanted() }, "20 01 01 'k' 01"),
-        (Query::Observe { keys: wanted() }, "23 01 01 'k' 01"),
         (Query::Count { slots: SlotRange { first: Slot(1), last: Slot(2) } }, "24 0001 0002"),
         (Query::Census { slot: Slot(2) }, "31 0002"),
-        (
-            Query::ListFlushable { slots: SLOTS, prefix: text("p"), after: None, limit: 1000 },
-            "41 0000 1fff 01 'p' 00 43e8",
-        ),
-        (
-            Query::ListTyped { slots: SLOTS, prefix: text("p"), after: None, limit: 1000, values: true },
-            "30 0000 1fff 01 'p' 00 43e8 01",
-        ),
-        (
-            Query::List {
-                slots: SLOTS,
-                prefix: text("p"),
-                after: Some(text("pa")),
-                limit: 1000,
-                values: false,
-            },
-            "21 0000 1fff 01 'p' 01 02 'pa' 43e8 00",
-        ),
-        (
-            Query::WatchWhole {
-                slots: SLOTS,
-                history,
-                pattern: pattern.clone(),
-                from: LogIndex(9),
-                wait_ms: 1000,
-                typed: false,
-            },
-            "44 0000 1fff 01 02 01 'p' 09 43e8 00",
-        ),
-        (
-            Query::ChangesTyped { slots: SLOTS, history, pattern: pattern.clone(), from: LogIndex(9) },
-            "32 0000 1fff 01 02 01 'p' 09",
-        ),
-        (
-            Query::Watch { slots: SLOTS, history, pattern, from: None, wait_ms: 1000 },
-            "22 0000 1fff 01 02 01 'p' 00 43e8",
-        ),
     ]
 }
 
@@ -288,11 +249,7 @@ fn calls_and_queries_match_golden_bytes_and_do_not_decode_as_commands() {
         assert_eq!(Call::is_subscribe(&bytes), matches!(call, Call::Subscribe { .. }));
     }
     for (query, _) in queries() {
-        let bytes = encode_whole(&query);
-        assert_eq!(
-            (Kind::of(&bytes), Query::is_watch(&bytes)),
-            (Kind::Query, matches!(query, Query::Watch { .. } | Query::WatchWhole { .. }))
-        );
+        assert_eq!(Kind::of(&encode_whole(&query)), Kind::Query);
     }
 }
 
@@ -329,13 +286,18 @@ fn instants_and_leases() {
 
     let date = Date::new(7);
     check(&[(Expiry::Since { time: 1000, ttl_ms: 0, date }, "05 43e8 00 01 0000000000000007")]);
-    check(&[(Selector::Moment, "00 08 00 00"), (Selector::DueAt(3, 1000), "03 08 01 43e8 00")]);
-    check(&[(Selector::Watch, "00 08 00 01")]);
+    check(&[(Selector::DueAt(3, 1000), "04 03 43e8")]);
     let moment = Moment { time: 1000, date: None };
     check(&[
         (
-            Response::Timed { moment, at: LogIndex(5), keys: Vec::new(), excerpts: Vec::new() },
-            "18 43e8 00 05 00 00",
+            Response::Timed {
+                moment,
+                at: LogIndex(5),
+                keys: Vec::new(),
+                excerpts: Vec::new(),
+                emptied: vec![2],
+            },
+            "18 43e8 00 05 00 00 01 02",
         ),
         (Response::Queued(9), "19 09"),
     ]);

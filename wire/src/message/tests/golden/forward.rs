@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::message::backup::BackupRequest;
-use crate::message::data::{Call, Decision, Kind, Query, Transaction};
+use crate::message::data::{Call, Decision, Kind, Transaction};
 use crate::message::forward::*;
-use crate::message::latch::{CommitOptions, Envelope};
+use crate::message::query::Query;
 
 #[test]
 fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
@@ -33,12 +33,6 @@ fn receipts_match_golden_bytes() {
         remote: Vec::new(),
     };
     assert_eq!(Call::receipts(&encode_whole(&call)), Some(receipts));
-    for latch in [None, Some(NONCE)] {
-        assert!(Envelope::has_receipts(&Envelope::encode_call(
-            CommitOptions { latch, ..Default::default() },
-            &call
-        )));
-    }
     check(&[(call, "18 01 05 40c8 07 06 0102 01 'r' 05 40c8 09 08 00 00 00 00")]);
 }
 

@@ -59,10 +59,7 @@ fn selections_and_excerpts_match_golden_bytes() {
     check(&[(Found::Mismatches { value: text("v"), first: 3, count: 4 }, "04 01 'v' 03 04")]);
     check(&[(Select::Fields, "07")]);
     check(&[(Found::Fields(vec![Row { subkey: text("s"), value: text("v") }]), "05 01 01 's' 01 'v'")]);
-    check(&[
-        (Selection { key: 1, select: Select::Preview, ahead: 9 }, "01 04 09"),
-        (Selection::DATES, "00 06 00"),
-    ]);
+    check(&[(Selection { key: 1, select: Select::Preview, ahead: 9 }, "01 04 09")]);
     let head = Head { kind: Type::List, metadata: text("m"), names: 0, order: 7, bytes: 8 };
     let found = vec![
         Found::Row(RowState { index, subkey: text("a"), value: None }),

@@ -5,10 +5,11 @@ use crate::database::Database;
 use crate::grant::Denial;
 use crate::keys::{KeyId, Rights, UserKey};
 use crate::message::access::{Caller, Ownership, Principal};
-use crate::message::data::{Query, Response, TransactionId};
+use crate::message::data::{Response, TransactionId};
 use crate::message::large::LargeCall;
 use crate::message::ledger::Ledger;
 use crate::message::plan::Settings;
+use crate::message::query::Query;
 use crate::message::shared::{
     Backups, Change, Extension, Holding, LocalConfig, Reading, Ring, Rotation, SharedConfig, SharedMessage,
     User, UserEntry,

@@ -1,5 +1,7 @@
 //! A leader's pacing of large reads, and its admission of requests that meet collections.
 
+use haystack_wire::message::fetch::Selector;
+use haystack_wire::message::query::List;
 use haystack_wire::message::rows::{Base, Edit, End, Index, RowState, Select, Selection, Type};
 
 use super::*;
@@ -28,11 +30,10 @@ fn with_large_list() -> Leader {
 
 fn peek(name: &str, count: u64) -> Bytes {
     let select = Select::Range { index: Index::Order, from: End::Front, skip: 0, count };
-    encode_whole(&KeyRequest::Fetch {
-        is_peek: true,
-        keys: wanted(name),
-        selections: vec![Selection { key: 0, select, ahead: 0 }.into()],
-    })
+    encode_whole(&Query::Fetch(Fetch {
+        selections: vec![Selector::Rows(Selection { key: 0, select, ahead: 0 })],
+        ..Fetch::peek(wanted(name))
+    }))
 }
 
 #[test]
@@ -64,7 +65,7 @@ fn listings_with_values_are_refused_at_a_collection() {
     for (prefix, values, refusal) in
         [("", true, Some(Refusal::Collection)), ("", false, None), ("b", true, None)]
     {
-        let id = leader.send(&Query::List { slots, prefix: prefix.into(), after: None, limit: 100, values });
+        let id = leader.send(&Query::List(List { values, ..List::of(slots, prefix.into(), None, 100) }));
         assert_eq!(leader.refusal(id), refusal);
     }
     assert_eq!(
@@ -76,9 +77,11 @@ fn listings_with_values_are_refused_at_a_collection() {
 #[test]
 fn a_draining_commit_may_use_half_of_the_overdraft() {
     let draining = CommitOptions { is_draining: true, ..PLAIN };
-    for (options, free, refusal) in
-        [(PLAIN, 0, Some(Refusal::Full)), (draining, -30_000, None), (draining, -50_000, Some(Refusal::Full))]
-    {
+    for (options, free, refusal) in [
+        (PLAIN, 0, Some(Refusal::Full)),
+        (draining.clone(), -30_000, None),
+        (draining, -50_000, Some(Refusal::Full)),
+    ] {
         let mut leader = Leader::new();
         leader.alone.group.set_headroom(Some(Headroom {
             attainable: free,
@@ -92,7 +95,7 @@ fn a_draining_commit_may_use_half_of_the_overdraft() {
         let prepare =
             Call::Prepare { id: transaction_id(1), timeout_ms: 1000, growth: 4096, keys: wanted("b") };
         for call in [push(&leader, 1, 0..1), prepare] {
-            assert_eq!(leader.commit(options, &call), refusal);
+            assert_eq!(leader.commit(options.clone(), &call), refusal);
         }
     }
 }

@@ -1,17 +1,20 @@
 //! A guarded call takes effect only if its key has been absent ever since the client's read.
 
 use haystack_wire::message::client::Decline;
-use haystack_wire::message::latch::Guard;
 
 use super::*;
+
+fn guarding(leader: &Leader, keys: Vec<u32>) -> CommitOptions {
+    CommitOptions { guard: Guard { since: leader.store().applied(), keys, scopes: Vec::new() }, ..PLAIN }
+}
 
 /// An `Execute` and a `Prepare` that guard the key `a` from now on.
 fn guarded(leader: &Leader) -> [Bytes; 2] {
     let mut transaction = Transaction::single("a".into(), Action::Increment(1));
     transaction.conditions.push(Condition { key: "a".into(), test: Test::Absent });
-    let guard = Guard { since: leader.store().applied(), keys: vec![0] };
+    let options = guarding(leader, vec![0]);
     [leader.transact(9, transaction), prepare(9, "a")]
-        .map(|call| Envelope::encode_guarded(Some(&guard), PLAIN, &call))
+        .map(|call| Envelope::encode_call(Level::LATEST, &options, &call))
 }
 
 /// Ways to set a key and remove it again.
@@ -60,9 +63,7 @@ fn a_repeated_guarded_call_does_not_conflict_with_itself() {
 #[test]
 fn a_call_keeps_its_guard_when_it_meets_a_lock() {
     for call in guarded(&Leader::new()) {
-        for (is_applied, expected) in
-            [(true, Refusal::Declined(Decline::Guard)), (false, Refusal::Overloaded)]
-        {
+        for is_applied in [true, false] {
             let mut leader = Leader::new();
             let id = transaction_id(1);
             leader.inherit(&prepare(1, "a"));
@@ -74,7 +75,7 @@ fn a_call_keeps_its_guard_when_it_meets_a_lock() {
             let lock = leader.store().locks().lock_of(id, b"a").unwrap();
             let updates = vec![Update { key: "a".into(), lock, change: data::Change::Delete }];
             leader.send(&Call::Finish { id, updates, unchanged: Vec::new() });
-            assert_eq!(leader.refusal(request), Some(expected));
+            assert_eq!(leader.refusal(request), Some(Refusal::Declined(Decline::Guard)));
         }
     }
 }
@@ -83,8 +84,8 @@ fn a_call_keeps_its_guard_when_it_meets_a_lock() {
 fn a_guard_with_invalid_positions_is_malformed() {
     let mut leader = Leader::new();
     for keys in [vec![2], vec![0, 0], vec![1, 0]] {
-        let guard = Guard { since: leader.store().applied(), keys };
-        let id = leader.submit(Envelope::encode_guarded(Some(&guard), PLAIN, &prepare(1, "ab")));
+        let options = guarding(&leader, keys);
+        let id = leader.submit(Envelope::encode_call(Level::LATEST, &options, &prepare(1, "ab")));
         leader.settle();
         assert_eq!(leader.refusal(id), Some(Refusal::Malformed));
     }

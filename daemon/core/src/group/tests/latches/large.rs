@@ -40,7 +40,7 @@ fn a_stage_gets_locked_keys_before_later_transactions() {
 fn discarding_an_aborted_commit_wakes_the_requests_for_its_keys() {
     let mut leader = Leader::new();
     leader.stage("abc");
-    let read = KeyRequest::Fetch { is_peek: false, keys: wanted("a"), selections: Vec::new() };
+    let read = Query::Fetch(Fetch::of(wanted("a")));
     let waiting = [
         leader.send(&read),
         leader.send(&leader.put(1, "a")),

@@ -1,14 +1,23 @@
 //! Envelopes, their options, and access rights.
 
 use haystack_wire::message::client::Decline;
+use haystack_wire::message::query::Watch;
 
 use super::*;
 
-const MERGED: CommitOptions = CommitOptions { is_merged: true, ..PLAIN };
-const IMMEDIATE: CommitOptions = CommitOptions { is_immediate: true, ..PLAIN };
+const MERGED: CommitOptions = {
+    let mut options = PLAIN;
+    options.is_merged = true;
+    options
+};
+const IMMEDIATE: CommitOptions = {
+    let mut options = PLAIN;
+    options.is_immediate = true;
+    options
+};
 
 fn watch(pattern: Pattern) -> Query {
-    Query::Watch { slots: OLD, history: HistoryId(0), pattern, from: None, wait_ms: 0 }
+    Query::Watch(Watch::of(OLD, HistoryId(0), pattern, None))
 }
 
 #[test]
@@ -52,7 +61,7 @@ fn options_hold_whether_a_call_meets_a_lock_at_admission_or_when_applied() {
         if is_lock_applied {
             leader.settle();
         }
-        let merged = leader.submit(Envelope::encode_call(MERGED, &leader.increment(1, "a")));
+        let merged = leader.submit(Envelope::encode_call(Level::LATEST, &MERGED, &leader.increment(1, "a")));
         assert_eq!(leader.commit(IMMEDIATE, &prepare(2, "a")), Some(Refusal::Overloaded));
         leader.send(&watch(Pattern::Key("a".into())));
         assert!(leader.waits(merged));
@@ -65,23 +74,13 @@ fn options_hold_whether_a_call_meets_a_lock_at_admission_or_when_applied() {
 }
 
 #[test]
-fn immediate_execute_is_refused_for_good_if_it_would_wait_or_find_a_version_changed() {
+fn immediate_execute_is_refused_for_good_if_it_would_wait() {
     for (key, expected) in [("a", Some(Refusal::Declined(Decline::Contended))), ("b", None)] {
-        let others = |leader: &Leader| {
-            let write = encode_whole(&leader.put(1, key));
-            let [lock, latch] = [encode_whole(&prepare(1, key)), encode_whole(&take(1, key))];
-            [(write.clone(), false), (write, true), (lock, true), (latch, true)]
-        };
-        for (other, is_applied) in others(&Leader::new()) {
+        for other in [encode_whole(&prepare(1, key)), encode_whole(&take(1, key))] {
             let mut leader = Leader::new();
-            let mut transaction = Transaction::single("a".into(), Action::Increment(1));
-            transaction.conditions.push(Condition { key: "a".into(), test: Test::Absent });
             leader.submit(other.clone());
-            if is_applied {
-                leader.settle();
-            }
-            let call = leader.transact(2, transaction);
-            assert_eq!(leader.commit(IMMEDIATE, &call), expected, "{other:?}, applied: {is_applied}");
+            leader.settle();
+            assert_eq!(leader.commit(IMMEDIATE, &leader.increment(2, "a")), expected, "{other:?}");
         }
     }
 }
@@ -136,12 +135,12 @@ fn envelope_around_anything_but_prepare_or_execute_is_malformed() {
         encode_whole(&finish(1, "a")),
         encode_whole(&leader.put(1, "a")),
         encode_whole(&take(1, "a")),
-        Envelope::encode_call(MERGED, &prepare(1, "a")),
+        Envelope::encode_call(Level::LATEST, &MERGED, &prepare(1, "a")),
         encode_whole(&prepare(1, "a")).slice(..3),
         Bytes::new(),
     ];
     for content in contents {
-        let id = leader.submit(Envelope::wrap(latched(1), &content));
+        let id = leader.submit(Envelope::wrap(Level::LATEST, &latched(1), &content));
         leader.settle();
         assert_eq!(leader.refusal(id), Some(Refusal::Malformed));
     }
@@ -150,14 +149,14 @@ fn envelope_around_anything_but_prepare_or_execute_is_malformed() {
 #[test]
 fn latch_requests_and_wrapped_calls_need_the_rights_of_what_they_do() {
     let cases = [
-        (
-            encode_whole(&KeyRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() }),
-            [true, false, true],
-        ),
+        (encode_whole(&Query::Fetch(Fetch::peek(wanted("a")))), [true, false, true]),
         (encode_whole(&take(1, "a")), [false, false, true]),
         (encode_whole(&release(1)), [false, true, true]),
-        (Envelope::encode_call(MERGED, &prepare(1, "a")), [false, false, true]),
-        (Envelope::encode_call(MERGED, &Leader::new().increment(1, "a")), [false, true, true]),
+        (Envelope::encode_call(Level::LATEST, &MERGED, &prepare(1, "a")), [false, false, true]),
+        (
+            Envelope::encode_call(Level::LATEST, &MERGED, &Leader::new().increment(1, "a")),
+            [false, true, true],
+        ),
     ];
     let rights = [(true, false), (false, true), (true, true)].map(|(read, write)| Rights {
         read,

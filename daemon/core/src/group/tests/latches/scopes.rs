@@ -2,12 +2,19 @@
 
 use haystack_wire::database::Database;
 use haystack_wire::message::caches::Scope;
+use haystack_wire::message::client::Decline;
 use haystack_wire::message::flush::Flush;
 use haystack_wire::message::large::{LARGE_SEQ, LargeCall, LargeReply, Share};
-use haystack_wire::message::scope::{ScopeRequest, Step};
+use haystack_wire::message::reservation::{Check, Reserve, Reserved};
 
 use super::large::stage;
 use super::*;
+
+fn scope(prefix: &'static str) -> Scope {
+    let mut scope = Scope::of(Database::default());
+    scope.prefix = prefix.into();
+    scope
+}
 
 impl Leader {
     fn send_command(&mut self, command: Bytes) -> u64 {
@@ -16,14 +23,17 @@ impl Leader {
         id
     }
 
-    fn send_step(&mut self, latch: u64, step: Step) -> u64 {
-        self.send_command(ScopeRequest { latch, slots: self.store().slots(), step }.to_command())
+    fn reserve(&mut self, latch: Option<u64>, prefix: &'static str, keys: Vec<Bytes>) -> u64 {
+        self.send(&Query::Reserve(Reserve {
+            slots: self.store().slots(),
+            scopes: vec![scope(prefix)],
+            latch,
+            keys,
+        }))
     }
 
     fn take_scope(&mut self, latch: u64, prefix: &'static str) -> u64 {
-        let mut scope = Scope::of(Database::default());
-        scope.prefix = prefix.into();
-        self.send_step(latch, Step::Take { scopes: vec![scope], keys: Vec::new() })
+        self.reserve(Some(latch), prefix, Vec::new())
     }
 
     /// The position in the answer to a request about scopes, unless the latch has ended.
@@ -38,7 +48,8 @@ impl Leader {
     }
 
     fn has_lasted(&mut self, latch: u64, since: LogIndex) -> bool {
-        let check = self.send_step(latch, Step::Check { since });
+        let check = self
+            .send(&Query::Check(Check { latch: Some((latch, since)), ..Check::of(self.store().slots()) }));
         self.position(check).is_some()
     }
 
@@ -106,9 +117,7 @@ fn a_latch_that_a_delayed_request_has_got_again_fails_its_check() {
 #[test]
 fn a_latch_without_renewals_keeps_only_its_scopes_and_only_until_they_are_needed() {
     let mut leader = Leader::new();
-    let mut scope = Scope::of(Database::default());
-    scope.prefix = "a".into();
-    let take = leader.send_step(1, Step::Take { scopes: vec![scope], keys: vec!["b".into()] });
+    let take = leader.reserve(Some(1), "a", vec!["b".into()]);
     let since = leader.position(take).unwrap();
     leader.pass(4999);
     let put = leader.send(&leader.put(1, "b"));
@@ -129,8 +138,8 @@ fn the_commit_of_a_latch_enters_its_scope_and_does_not_wait_for_another() {
     let mut leader = Leader::new();
     let take = leader.take_scope(1, "a");
     leader.take_scope(2, "b");
-    let [foreign, own] =
-        ["b", "a"].map(|key| leader.send_command(Envelope::wrap(latched(1), &stage(key).to_command())));
+    let [foreign, own] = ["b", "a"]
+        .map(|key| leader.send_command(Envelope::wrap(Level::LATEST, &latched(1), &stage(key).to_command())));
     assert_eq!(leader.outcomes[&foreign], LargeReply::Locked(None).into());
     assert!(leader.is_served(own) && leader.store().locks().is_locked(b"a"));
     assert!(leader.has_lasted(1, leader.position(take).unwrap()));
@@ -154,4 +163,63 @@ fn a_flush_behind_a_large_commit_stops_only_other_large_commits() {
         LargeCall::Slice { id: transaction_id(LARGE_SEQ), share, work: 100, serial: 0 }.to_command(),
     );
     assert!(leader.is_served(flush) && leader.is_served(other));
+}
+
+#[test]
+fn every_kind_of_write_breaks_the_reservation_of_its_own_scope_only() {
+    let delete =
+        |leader: &Leader| encode_whole(&leader.transact(2, Transaction::single("a0".into(), Action::Delete)));
+    let flush = |leader: &Leader| {
+        let flush = Flush::new(Slot(0), [(Database::default(), "a".into())]).unwrap();
+        encode_whole(&Call::Flush { session: leader.session, seq: 2, ack_below: 1, flush })
+    };
+    let writes: [fn(&Leader) -> Bytes; 5] = [
+        |leader| encode_whole(&leader.put(2, "a1")),
+        |leader| encode_whole(&leader.increment(2, "a")),
+        |_| encode_whole(&prepare(1, "a")),
+        delete,
+        flush,
+    ];
+    for (at, write) in writes.into_iter().enumerate() {
+        for (prefix, is_applied) in [("a", false), ("a", true), ("b", false), ("b", true)] {
+            let mut leader = Leader::new();
+            assert!(leader.serves(&leader.put(1, "a0")));
+            let reserve = leader.reserve(None, prefix, Vec::new());
+            let since = leader.position(reserve).unwrap();
+            let scopes = vec![Reserved { slots: leader.store().slots(), scope: scope(prefix), since }];
+            leader.submit(write(&leader));
+            if is_applied {
+                leader.settle();
+            }
+            let options = CommitOptions { guard: Guard { scopes, ..Guard::default() }, ..PLAIN };
+            // A flush breaks all reservations.
+            let expected = (prefix == "a" || at == 4).then_some(Refusal::Declined(Decline::Guard));
+            assert_eq!(
+                leader.commit(options, &leader.increment(3, "c")),
+                expected,
+                "{at} {prefix} {is_applied}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_flush_needs_its_latch_which_keeps_readers_out_until_it_is_released() {
+    let mut leader = Leader::new();
+    let flush = Flush::new(Slot(0), [(Database::default(), "a".into())]).unwrap();
+    let flush = Call::Flush { session: leader.session, seq: 1, ack_below: 1, flush };
+    assert_eq!(leader.commit(latched(2), &flush), Some(Refusal::Declined(Decline::Guard)));
+    let take = leader.take_scope(1, "a");
+    let latch = leader.position(take).map(|since| (1, since));
+    let read = |names| Query::Fetch(Fetch::plain(wanted(names)));
+    assert!(leader.serves(&read("a")));
+    assert!(leader.serves(&Query::Check(Check {
+        latch,
+        excludes_readers: true,
+        ..Check::of(leader.store().slots())
+    })));
+    assert_eq!(leader.commit(latched(1), &flush), None);
+    assert!(!leader.serves(&read("a")) && leader.serves(&read("b")));
+    leader.send(&release(1));
+    assert!(leader.serves(&read("a")));
 }

@@ -12,12 +12,11 @@
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Epoch, HistoryId};
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::client::{Request, RequestBody};
-use haystack_wire::message::data::Query;
 use haystack_wire::message::membership::Gossip;
+use haystack_wire::message::query::Query;
 use haystack_wire::storage::Revocation;
 use slog::{error, warn};
 
@@ -168,7 +167,7 @@ fn is_export(request: &Request) -> bool {
         RequestBody::Scan { .. } => true,
         RequestBody::Command(command) => {
             BackupRequest::matches(command)
-                || matches!(decode_whole(command, "query"), Ok(Query::List { .. } | Query::ListTyped { .. }))
+                || matches!(Query::of(command), Ok(Query::List(list)) if !list.omits_locks)
         }
     }
 }

@@ -11,12 +11,15 @@ use haystack_wire::message::data::{
     TransactionId, Update, Wanted,
 };
 use haystack_wire::message::download::Token;
-use haystack_wire::message::fetch::{Hold, KeyRequest};
+use haystack_wire::message::envelope::{CommitOptions, Envelope};
+use haystack_wire::message::fetch::{Fetch, Hold};
 use haystack_wire::message::flush::Flush;
 use haystack_wire::message::inspection::Question;
 use haystack_wire::message::large::{Expected, LargeCall, Part, Piece, Share, Step, Target};
-use haystack_wire::message::latch::{CommitOptions, Envelope};
 use haystack_wire::message::patch::Patch;
+use haystack_wire::message::query::List;
+use haystack_wire::message::query::Watch;
+use haystack_wire::message::reservation::{Check, Reserve};
 use haystack_wire::message::rows::{Base, Edit, Index, RowState, Type};
 
 use super::*;
@@ -77,14 +80,23 @@ fn samples(key: &Bytes, partition: &Partition, session: SessionId) -> Samples {
     let stage = |key, step| large(stage_call(key, step));
     let enveloped = |call: Bytes| {
         RequestBody::Command(Envelope::wrap(
-            CommitOptions { latch: Some(1), ..CommitOptions::default() },
+            Level::LATEST,
+            &CommitOptions { latch: Some(1), ..CommitOptions::default() },
             &call,
         ))
     };
-    let watch = |pattern| command(&Query::Watch { slots, history, pattern, from: None, wait_ms: 0 });
-    let changes = |pattern| command(&Query::ChangesTyped { slots, history, pattern, from: LogIndex(1) });
+    let watch = |pattern| command(&Query::Watch(Watch::of(slots, history, pattern, None)));
+    let changes = |pattern| {
+        command(&Query::Watch(Watch {
+            is_typed: true,
+            ..Watch::of(slots, history, pattern, Some(LogIndex(1)))
+        }))
+    };
     let whole = |pattern| {
-        command(&Query::WatchWhole { slots, history, pattern, from: LogIndex(1), wait_ms: 0, typed: false })
+        command(&Query::Watch(Watch {
+            is_whole: true,
+            ..Watch::of(slots, history, pattern, Some(LogIndex(1)))
+        }))
     };
     let post = Step::Fragment { target: Target::Post(Feed::Messages), len: 1, bytes: "m".into() };
     let token = Token { node: NodeId([1; 16]), secret: 1 };
@@ -115,30 +127,27 @@ fn samples(key: &Bytes, partition: &Partition, session: SessionId) -> Samples {
         stage(own(), Step::Move(key())),
         stage(own(), Step::Change(data::Change::Edit(moved()))),
         enveloped(stage_call(key(), Step::Keep).to_command()),
-        command(&Query::Read { keys: wanted() }),
-        command(&Query::Observe { keys: wanted() }),
+        command(&Query::Fetch(Fetch::plain(wanted()))),
+        command(&Query::Fetch(Fetch::of(wanted()))),
         command(&Query::AwaitRelease { key: key(), wait_ms: 0 }),
         command(&Query::AwaitTurn { key: key(), wait_ms: 0, place: None }),
         command(&Query::IdleTime(key())),
         command(&Query::Wait { keys: vec![AwaitedKey { key: key(), seen: None }], wait_ms: 0 }),
-        command(&Query::List { slots, prefix: key(), after: None, limit: 1000, values: true }),
-        command(&Query::ListTyped { slots, prefix: key(), after: None, limit: 1000, values: true }),
-        command(&Query::ListFlushable { slots, prefix: key(), after: None, limit: 1000 }),
+        command(&Query::List(List { values: true, ..List::of(slots, key(), None, 1000) })),
+        command(&Query::List(List { is_typed: true, values: true, ..List::of(slots, key(), None, 1000) })),
+        command(&Query::List(List { omits_locks: true, ..List::of(slots, key(), None, 1000) })),
+        command(&Query::List(List { is_of_emptied: true, ..List::of(slots, key(), None, 1000) })),
+        RequestBody::Command(Query::Fetch(Fetch::peek(wanted())).to_command(Level::OLDEST)),
         watch(Pattern::Key(key())),
         watch(Pattern::Prefix(key())),
         whole(Pattern::Key(key())),
         whole(Pattern::Prefix(key())),
         changes(Pattern::Key(key())),
         changes(Pattern::Prefix(key())),
-        command(&KeyRequest::Fetch { is_peek: true, keys: wanted(), selections: Vec::new() }),
-        command(&KeyRequest::Take {
-            latch: 1,
-            hold: Hold::Millis(1),
-            keys: wanted(),
-            selections: Vec::new(),
-        }),
-        command(&KeyRequest::Release { latch: 1, key: key() }),
-        command(&KeyRequest::Progress(key())),
+        command(&Query::Fetch(Fetch::peek(wanted()))),
+        command(&Query::Fetch(Fetch { latch: Some((1, Hold::Millis(1))), ..Fetch::of(wanted()) })),
+        command(&Query::Release { latch: 1, key: key() }),
+        command(&Query::Progress(key())),
         DownloadRequest::Wrapped(RequestBody::Get { key: key(), stale: false }).to_body(),
     ];
     let flush = Flush::new(slots.first, [(Database::default(), Bytes::new())]).unwrap();
@@ -175,6 +184,8 @@ fn samples(key: &Bytes, partition: &Partition, session: SessionId) -> Samples {
         command(&Query::Count { slots }),
         command(&Query::Census { slot: slots.first }),
         command(&Query::Owner(id)),
+        command(&Query::Reserve(Reserve { slots, scopes: Vec::new(), latch: None, keys: Vec::new() })),
+        command(&Query::Check(Check::of(slots))),
     ];
     let owner = Caller::TRUSTED.principal;
     let keyless = vec![
@@ -226,7 +237,6 @@ fn the_samples_cover_every_tag() {
     let known = tags::<Command>("Command")
         .chain(tags::<Call>("Call"))
         .chain(tags::<Query>("Query"))
-        .chain(tags::<KeyRequest>("KeyRequest"))
         .chain(tags::<DownloadRequest>("DownloadRequest"));
     known.for_each(|tag| assert!(has(&[tag]), "the request {tag} has no sample"));
     let large = LargeCall::Open { primary: Slot(0), slots: Vec::new() }.to_command()[0];
@@ -306,8 +316,10 @@ fn listings_and_watches_of_a_granted_prefix_omit_the_other_keys_that_it_matches(
                 let mut listed = Vec::new();
                 let mut after = None;
                 loop {
-                    let list =
-                        Query::List { slots, prefix: stored(database, "{"), after, limit, values: true };
+                    let list = Query::List(List {
+                        values: true,
+                        ..List::of(slots, stored(database, "{"), after, limit)
+                    });
                     let Outcome::Response(response) = lab.ask(&key, command(&list)) else {
                         panic!("no page")
                     };
@@ -392,7 +404,7 @@ fn a_collection_in_another_database_does_not_fail_a_listing() {
 
     let slots = lab.partition(&key).slots();
     let list = |database| {
-        command(&Query::List { slots, prefix: stored(database, "{"), after: None, limit: 1000, values: true })
+        command(&Query::List(List { values: true, ..List::of(slots, stored(database, "{"), None, 1000) }))
     };
     lab.connect(&five, 0);
     assert_eq!(lab.ask(&key, list(5)), Outcome::Refused(Refusal::Collection));

@@ -1,8 +1,9 @@
 //! The checks and limits of a worker that leads one partition and has an executor.
 
 use haystack_wire::ids::LogIndex;
+use haystack_wire::level::Level;
 use haystack_wire::message::data::{Action, Call, Transaction};
-use haystack_wire::message::latch::{CommitOptions, Envelope};
+use haystack_wire::message::envelope::{CommitOptions, Envelope};
 
 use super::*;
 use crate::node::worker::load::tests::{GROUP, leader, operations};
@@ -48,7 +49,9 @@ fn forwards_and_receipts_need_all_rights() {
         transaction,
         remote: Vec::new(),
     };
-    let commit = |is_merged| Envelope::encode_call(CommitOptions { is_merged, ..Default::default() }, &call);
+    let commit = |is_merged| {
+        Envelope::encode_call(Level::LATEST, &CommitOptions { is_merged, ..Default::default() }, &call)
+    };
     for command in [forward(1, 1), commit(false), commit(true)] {
         let (mut worker, now) = start();
         for rights in (0..7).map(Rights::from_bits) {

@@ -5,9 +5,10 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{BorrowedWrite, RequestBody};
-use haystack_wire::message::data::{Call, Kind, Query, Wanted};
-use haystack_wire::message::fetch::KeyRequest;
-use haystack_wire::message::latch::Envelope;
+use haystack_wire::message::data::{Call, Kind, Wanted};
+use haystack_wire::message::envelope::Envelope;
+use haystack_wire::message::fetch::Fetch;
+use haystack_wire::message::query::Query;
 use haystack_wire::message::splitting::SAMPLE_LEN;
 use haystack_wire::slot::slot_of;
 
@@ -36,15 +37,10 @@ pub(super) fn keys_of(request: &RequestBody) -> Option<Vec<Bytes>> {
     let of_wanted = |keys: Vec<Wanted>| keys.into_iter().map(|wanted| wanted.key).collect();
     match Kind::of(command) {
         Kind::Command => Some(vec![command.slice_ref(BorrowedWrite::of(command)?.change.key())]),
-        Kind::Query if KeyRequest::matches(command) => match decode_whole(command, "latch").ok()? {
-            KeyRequest::Fetch { is_peek: false, keys, .. } => Some(of_wanted(keys)),
-            // The commit or read that validates these keys names them all. Counted one by one, a script's reads would
-            // pass for independent requests.
-            _ => None,
-        },
-        // A forwarded unit is not a `Query`. It too counts only through its commit.
-        Kind::Query => match decode_whole(command, "query").ok()? {
-            Query::Read { keys } | Query::Observe { keys } => Some(of_wanted(keys)),
+        // The commit or read that validates a peek or a latch names all their keys. Counted one by one, a script's reads would
+        // pass for independent requests. A forwarded unit is not a `Query`, and also counts only through its commit.
+        Kind::Query => match Query::of(command).ok()? {
+            Query::Fetch(Fetch { keys, is_peek: false, latch: None, .. }) => Some(of_wanted(keys)),
             _ => None,
         },
         Kind::Call => {
@@ -80,9 +76,9 @@ pub(super) fn condense<T: Copy>(mut items: Vec<(T, u64)>, slot: impl Fn(T) -> Sl
 mod tests {
     use haystack_wire::codec::encode_whole;
     use haystack_wire::ids::{GroupId, LogIndex, SessionId};
+    use haystack_wire::level::Level;
     use haystack_wire::message::data::{Action, Transaction};
-    use haystack_wire::message::fetch::KeyRequest;
-    use haystack_wire::message::latch::CommitOptions;
+    use haystack_wire::message::envelope::CommitOptions;
 
     use super::*;
 
@@ -96,7 +92,7 @@ mod tests {
     fn read_that_a_commit_will_validate_is_not_sampled() {
         for is_peek in [false, true] {
             let keys = vec![Wanted { key: "key".into(), needs_value: true }];
-            let fetch = KeyRequest::Fetch { is_peek, keys, selections: Vec::new() };
+            let fetch = Query::Fetch(Fetch { is_peek, ..Fetch::of(keys) });
             assert_eq!(keys_of(&RequestBody::Command(encode_whole(&fetch))).is_none(), is_peek);
         }
     }
@@ -109,7 +105,7 @@ mod tests {
         let session = SessionId { group: GroupId(1), index: LogIndex(1) };
         let call = Call::Execute { session, seq: 1, ack_below: 1, transaction, remote: Vec::new() };
         let options = CommitOptions { is_merged: true, ..CommitOptions::default() };
-        let request = RequestBody::Command(Envelope::encode_call(options, &call));
+        let request = RequestBody::Command(Envelope::encode_call(Level::LATEST, &options, &call));
         let mut keys = keys_of(&request).unwrap();
         let span = span_of(&mut keys, SlotRange { first: Slot(0), last: Slot(8191) });
         assert_eq!(span, Some(SlotRange { first: slot_of(b"hello"), last: slot_of(b"bar") }));

@@ -6,6 +6,7 @@ use haystack_wire::keys::Rights;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::Command;
 use haystack_wire::message::data::Pattern;
+use haystack_wire::message::query::Watch;
 
 use super::*;
 use crate::config::Config;
@@ -46,7 +47,7 @@ fn new_watches_are_delayed_by_pending_subscriptions_but_not_by_other_pending_ent
     }
     let history = HistoryId(0);
     let pattern = Pattern::Key("key".into());
-    let watch = Query::Watch { slots: SLOTS, history, pattern, from: None, wait_ms: 0 };
+    let watch = Query::Watch(Watch::of(SLOTS, history, pattern, None));
     let request = Request { id: 1, group: GROUP, history, body: RequestBody::Command(encode_whole(&watch)) };
     let to = ReplyTo { handle: [7, 0], received: now, ..ReplyTo::default() };
     for _ in 0..WATCHERS_MAX / 10 * 9 {

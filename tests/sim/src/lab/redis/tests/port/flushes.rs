@@ -82,6 +82,27 @@ fn steady_transactions_across_partitions_do_not_starve_a_flush() {
 }
 
 #[test]
+fn a_flush_deletes_all_keys_of_a_transaction_or_none() {
+    let store = Store::start();
+    let is_done = Cell::new(false);
+    store.concurrently(7, async |client| {
+        let redis = &mut store.raw(client % 3);
+        let [a, b, c, d] = TAGS.map(|tag| format!("{tag}{}", client / 2));
+        for round in (0..).take_while(|_| !is_done.get()) {
+            if client == 6 {
+                assert_eq!(call(redis, &["FLUSHALL"]).await.line, "+OK");
+                is_done.set(round == 20);
+            } else if client % 2 == 0 {
+                assert_eq!(call(redis, &["MSET", &a, "1", &b, "1", &c, "1", &d, "1"]).await.line, "+OK");
+            } else {
+                let found = call(redis, &["EXISTS", &a, &b, &c, &d]).await.line;
+                assert!(found == ":0" || found == ":4", "{found}");
+            }
+        }
+    });
+}
+
+#[test]
 #[ignore = "tests/run long"]
 fn a_flush_outwaits_a_large_write_without_delaying_small_ones() {
     let store = Settings { partitions: 2, ..Settings::default() }.start();
@@ -120,14 +141,27 @@ fn a_full_store_takes_writes_to_any_partition_right_after_a_flush() {
 }
 
 #[test]
-fn an_uncertain_flush_is_settled_before_the_next_write_of_its_connection() {
+fn a_flush_without_a_majority_has_no_effect() {
     let store = Settings { withdraws: false, ..Settings::default() }.start();
     let redis = &mut store.raw(0);
     load(redis, "MSET", "key# old", 20);
     (1..3).for_each(|at| store.set_paused(at, true));
+    assert!(ask(redis, "FLUSHALL").contains("no effect"));
+    (1..3).for_each(|at| store.set_paused(at, false));
+    store.until("a write", || ask(redis, "SET key0 new") == "+OK");
+    check(redis, "DBSIZE", ":20");
+}
+
+#[test]
+fn an_uncertain_flush_is_settled_before_the_next_write_of_its_connection() {
+    let store = Settings { withdraws: false, is_durable: true, ..Settings::default() }.start();
+    let redis = &mut store.raw(0);
+    load(redis, "MSET", "key# old", 20);
+    // Taking the latch needs no disk.
+    (1..3).for_each(|at| store.set_disk_slowness(at, 200_000));
     assert!(ask(redis, "FLUSHALL").starts_with("-UNCERTAIN"));
     assert!(ask(redis, "SET key0 new").contains("no effect"));
-    (1..3).for_each(|at| store.set_paused(at, false));
+    (1..3).for_each(|at| store.set_disk_slowness(at, 1));
     store.until("a write", || ask(redis, &format!("MSET {}", each(20, "key# new"))) == "+OK");
     store.pass(5 * SECONDS);
     check(redis, "DBSIZE", ":20");

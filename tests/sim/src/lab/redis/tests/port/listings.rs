@@ -44,6 +44,35 @@ fn scripts_that_count_keys_sell_each_seat_once() {
 }
 
 #[test]
+fn a_short_listing_without_a_conflict_stays_in_the_ordinary_lane() {
+    on_both_layouts(|store| {
+        let redis = &mut store.raw(0);
+        load(redis, "MSET", "{a}seat# 1", 10);
+        let write = async |redis: &mut Raw, client: usize, _| {
+            assert_eq!(call(redis, &["SET", &format!("{{a}}other{client}"), "1"]).await.line, "+OK");
+        };
+        beside_writes(store, write, async |redis| {
+            assert_eq!(
+                call(redis, &["EVAL", "return #redis.call('KEYS', '*a}seat*')", "0"]).await.line,
+                ":10"
+            );
+        });
+        let escalated = store.metric(0, "bulk_units");
+        beside_writes(store, write, async |redis| {
+            assert_eq!(
+                call(redis, &["EVAL", "return #redis.call('KEYS', '{a}seat*')", "0"]).await.line,
+                ":10"
+            );
+            assert_eq!(
+                call(redis, &["EVAL", TAKE_SEAT, "0", "{a}seat", "{a}seat", "x", "11"]).await.line,
+                ":1"
+            );
+        });
+        assert_eq!([escalated, store.metric(0, "bulk_units")], [1, 1]);
+    });
+}
+
+#[test]
 fn of_two_scripts_that_each_list_what_the_other_writes_one_sees_the_other() {
     on_both_layouts(|store| {
         for round in 0..4 {

@@ -1,8 +1,8 @@
-//! Makes a commit delete or expire a queue's unacknowledged deliveries with the queue.
+//! Below feature level 10, makes a commit delete or expire a queue's unacknowledged deliveries with the queue. From that level
+//! on, the store does so itself (daemon/store/src/keyspace/deliveries.rs).
 //!
-//! A commit that deletes, replaces or renames a queue, or changes its expiry, must do the same to the queue's delivery
-//! keys. An emptied queue is an absent key, so any key may have deliveries. A search by the gateway would double the cost
-//! of `DEL`, so the leaders check instead:
+//! An emptied queue is an absent key, so any key may have deliveries. A search by the gateway would double the cost of `DEL`,
+//! so the leaders check instead:
 //!
 //! 1. The commit's envelope has a 64-bit Bloom filter of the affected keys. A plain `SET` has none, since no element
 //!    returns to a string.
@@ -18,20 +18,24 @@ use haystack_client_core::data::cursor::{After, Cursor};
 use haystack_client_core::data::{Request, Tag};
 use haystack_wire::database::UNACKED_PREFIX;
 use haystack_wire::ids::Slot;
-use haystack_wire::key_filter::KeyFilter;
+use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
+use haystack_wire::message::previous::KeyFilter;
 use haystack_wire::slot::slot_of;
 use haystack_wire::unacked::unacked_tag;
 
 use super::{Context, Phase, Progress, Txn, TxnResult, check_key_count};
-use crate::execution::backend::{Failure, Outcome, Owner, Reader};
+use crate::execution::backend::{Backend, Failure, Outcome, Owner, Reader};
 
 const PAGE_BYTES: u32 = 64 << 10;
 
-/// The keys that a native transaction removes, at once or by a deadline. A string without a deadline needs no check: no
-/// element returns while it exists, and whatever removes it is checked.
-pub(in crate::execution) fn removed_keys(transaction: &Transaction) -> KeyFilter {
+/// The filter of the keys that a native transaction removes, at once or by a deadline, if it needs one. A string without a
+/// deadline needs no check: no element returns while it exists, and whatever removes it is checked.
+pub(in crate::execution) fn unacked_filter(backend: &Backend, transaction: &Transaction) -> Option<u64> {
+    if backend.level.has(Feature::LinkedDeliveries) || !backend.redelivers {
+        return None;
+    }
     let removals = transaction.then.iter().filter(|op| {
         matches!(
             op.action,
@@ -40,7 +44,8 @@ pub(in crate::execution) fn removed_keys(transaction: &Transaction) -> KeyFilter
                 | Action::Put { expiry: Expiry::After(_) | Expiry::At { .. }, .. }
         )
     });
-    removals.fold(KeyFilter::default(), |filter, op| filter.with(&op.key))
+    Some(removals.fold(KeyFilter::default(), |filter, op| filter.with(&op.key)).0)
+        .filter(|filter| *filter != 0)
 }
 
 /// A listing of delivery keys, one partition at a time.
@@ -55,13 +60,19 @@ pub(in crate::execution) struct UnackedSearch {
 }
 
 impl Txn {
-    /// The keys for which the commit is correct only if they have no deliveries.
-    pub(super) fn assumed_no_unacked(&self) -> KeyFilter {
-        self.evaluation
-            .buffer
-            .keys_with_unacked_changes()
-            .filter(|_| !self.fallbacks.searches_unacked)
-            .fold(KeyFilter::default(), |filter, key| filter.with(key))
+    /// The filter of the keys for which the commit is correct only if they have no deliveries.
+    pub(super) fn assumed_no_unacked(&self) -> Option<u64> {
+        let keys =
+            self.evaluation.buffer.keys_with_unacked_changes().filter(|_| !self.fallbacks.searches_unacked);
+        (!self.level.has(Feature::LinkedDeliveries))
+            .then(|| keys.fold(KeyFilter::default(), |filter, key| filter.with(key)).0)
+    }
+
+    /// Whether no leader would check the commit: it is a large one, or it `lacks_writes` and so is none.
+    pub(super) fn must_search_unacked(&self, lacks_writes: bool) -> bool {
+        !self.level.has(Feature::LinkedDeliveries)
+            && (self.fallbacks.searches_unacked || self.policy().commits_in_parts || lacks_writes)
+            && self.evaluation.buffer.keys_with_unacked_changes().next().is_some()
     }
 
     /// Finds the deliveries, and then commits. The queues were read earlier, so a pop or return that the search misses
