@@ -8,14 +8,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::admin::SlotRange;
 use super::caches::Scope;
-use super::data::{Call, KEYS_MAX, Pattern, Wanted};
+use super::data::{Call, Change, Expiry, KEYS_MAX, Pattern, Wanted};
 use super::envelope::{CommitOptions, Envelope};
 use super::fetch::{Fetch, Hold, Pinning, Selector, Times};
 use super::format::{Amount, Blob, Fixed, Flag, Format, Many, Maybe, Pair, Plain, record, tagged};
 use super::limits::KEY_LIMIT;
 use super::query::{List, Query, Watch};
 use super::reservation::{Check, Guard, LATCHED_KEYS, POSITIONS, Reserve, SCOPES};
-use super::rows::{End, Index, SELECTIONS_MAX, Select, Selection};
+use super::rows::{Base, End, Index, SELECTIONS_MAX, Select, Selection};
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX, decode_whole, encode_whole};
 use crate::ids::{HistoryId, LogIndex};
 use crate::level::{Feature, Level};
@@ -325,6 +325,26 @@ impl Query {
     /// Whether these are the bytes of a [`Query::Watch`], the only query that can cause a log entry.
     pub fn is_watch(command: &[u8]) -> bool {
         matches!(command, [34 | 68 | 75, ..])
+    }
+}
+
+impl Change {
+    /// Drops what a backup does not need, since a client of release 0.7.0 could not decode it.
+    pub fn simplify_for_backup(&mut self) {
+        let expiry = match self {
+            Self::Put { expiry, .. } | Self::Expire(expiry) | Self::Touch(expiry) => expiry,
+            Self::Patch(patch) => &mut patch.expiry,
+            Self::Edit(edit) => {
+                if edit.base == Base::Deleted {
+                    edit.base = Base::Empty;
+                }
+                &mut edit.expiry
+            }
+            Self::Delete | Self::Emptied(_) => return *self = Self::Delete,
+        };
+        if let Expiry::Since { ttl_ms, .. } = *expiry {
+            *expiry = Expiry::After(ttl_ms.max(1));
+        }
     }
 }
 

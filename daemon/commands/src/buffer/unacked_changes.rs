@@ -104,7 +104,8 @@ impl WriteBuffer {
                 _ => {}
             }
         }
-        let absent = changes.keys().filter(|key| is_emptied(key) && is_deleted(key) && !self.is_written(key));
+        // Most keys are written, and that is the cheapest test.
+        let absent = changes.keys().filter(|key| !self.is_written(key) && is_emptied(key) && is_deleted(key));
         ops.extend(absent.map(|key| Op { key: key.clone(), action: Action::Delete }));
     }
 

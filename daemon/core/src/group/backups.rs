@@ -245,7 +245,9 @@ impl Backups {
                 store.backups().rows(id, key, after.as_deref(), *limit as usize).map(BackupReply::Rows)
             }
             (Step::Resolve { transaction, locks }, _) => {
-                store.backups().updates(id, *transaction, locks).map(BackupReply::Updates)
+                let mut updates = store.backups().updates(id, *transaction, locks);
+                updates.iter_mut().flatten().for_each(|update| update.change.simplify_for_backup());
+                updates.map(BackupReply::Updates)
             }
             (Step::Renew { is_read }, _) => {
                 if *is_read {

@@ -3,7 +3,7 @@
 //! It proposes `ExpireFields` entries on these occasions:
 //!
 //! - The [`Expirer`] follows the schedule, at the pace at which the node frees expired keys. It skips reserved, locked and
-//!   [`watched`] keys.
+//!   [`watched`] keys. While it is behind, each deadline that is set lets it remove two more fields.
 //! - A key is [handed over](Expirer::hand_over) to a latch or a lock. A contended key is free at no other time.
 //! - A read [waits](super::blocked) for the removal of the due fields that it [would show](awaited).
 //! - A write or a listing meets a hash that has [only due fields](emptied), and must find it absent.

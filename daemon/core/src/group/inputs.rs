@@ -358,10 +358,13 @@ impl Group {
         if self.reconfiguration.change_view(
             now,
             &mut self.replica,
-            |replica| {
-                self.splitter.may_stop(now, replica)
-                    && self.large.allows_split(replica)
-                    && !self.splitter.awaits_flush(replica, self.requests.has_flush())
+            |replica, is_split| {
+                let may_split = || {
+                    self.splitter.may_stop(now, replica)
+                        && self.large.allows_split(replica)
+                        && !self.splitter.awaits_flush(replica, self.requests.has_flush())
+                };
+                !self.requests.excludes_readers() && (!is_split || may_split())
             },
             (&self.transfer, &self.pacer),
             sink,
@@ -456,13 +459,14 @@ impl Group {
         able.retain(|node| self.replica.responds(*node));
         able.sort_by_key(|node| peers.get(node));
         if let Some(at) = turn.checked_rem(able.len()) {
-            self.hand_over_to(now, able[at], sink);
+            self.replica.hand_over_to(now, able[at]);
+            self.pump(now, sink);
         }
     }
 
     /// Asks `to` to take over, if this replica leads and `to` is reachable. Returns whether it was asked.
     pub fn hand_over_to(&mut self, now: Instant, to: NodeId, sink: &mut Sink) -> bool {
-        let asked = self.replica.hand_over_to(now, to);
+        let asked = !self.requests.excludes_readers() && self.replica.hand_over_to(now, to);
         if asked {
             self.pump(now, sink);
         }

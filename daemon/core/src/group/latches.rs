@@ -141,6 +141,10 @@ impl Latches {
         has_lasted
     }
 
+    pub(super) fn excludes_readers(&self) -> bool {
+        self.reservations.scopes.excluding_readers().next().is_some()
+    }
+
     /// Whether a latch keeps this read out.
     pub(super) fn excludes(&self, target: &Target) -> bool {
         self.reservations.scopes.excluding_readers().any(|scopes| match target {
@@ -398,14 +402,15 @@ impl Latches {
         for (rank, place) in &mut self.places {
             if place.become_overdue(cx.now) {
                 self.reservations.remove_added(*rank);
-                self.reservations.scopes.admit_readers(*rank);
             }
         }
         let is_needed = |rank: Rank| {
             let mut waiters = self.places.values().filter(|place| place.state == State::Waiting);
-            cx.replica.store().is_none_or(|store| {
-                waiters.any(|waiter| self.reservations.scopes.overlaps(store, &waiter.writer, rank))
-            })
+            // Readers have no place in the queue that would show their need.
+            self.reservations.scopes.excludes_readers(rank)
+                || cx.replica.store().is_none_or(|store| {
+                    waiters.any(|waiter| self.reservations.scopes.overlaps(store, &waiter.writer, rank))
+                })
         };
         let over = self
             .places

@@ -138,7 +138,7 @@ impl Reconfiguration {
         current: Placement,
         voters: &[NodeId],
         log: &Broadcast,
-        may_split: impl FnOnce() -> bool,
+        may_stop: impl FnOnce(bool) -> bool,
     ) -> Option<StopSign> {
         let Proposed { change, pace, .. } = self.proposed.as_mut()?;
         let old = pace.old(now, log.decided());
@@ -149,7 +149,7 @@ impl Reconfiguration {
         // Writes pause from the stop-sign until a majority of the next view has the log, and the change cannot be
         // cancelled then. So that majority must be responsive and nearly complete beforehand.
         let is_ready = self.mapped?.slots == current.slots
-            && (change.division.is_none() || may_split())
+            && may_stop(change.division.is_some())
             && 2 * change.replicas.iter().filter(|node| is_close(node)).count() > change.replicas.len()
             && change.replicas.iter().filter(|node| !voters.contains(node)).all(is_close);
         is_ready.then(|| StopSign {
@@ -230,7 +230,7 @@ impl Reconfiguration {
         &mut self,
         now: Instant,
         replica: &mut Replica,
-        may_split: impl FnOnce(&Replica) -> bool,
+        may_stop: impl FnOnce(&Replica, bool) -> bool,
         copies: Copies<'_>,
         sink: &mut Sink,
     ) -> bool {
@@ -246,7 +246,9 @@ impl Reconfiguration {
             return true;
         }
         if let Some(sign) =
-            self.poll_stop_sign(now, current, replica.replicas(), &replica.broadcast, || may_split(replica))
+            self.poll_stop_sign(now, current, replica.replicas(), &replica.broadcast, |is_split| {
+                may_stop(replica, is_split)
+            })
         {
             // This cannot fail: a leader can always append its first stop-sign, even to a full log.
             let _ = replica.broadcast.propose(Entry { kind: EntryKind::StopSign, body: encode_whole(&sign) });

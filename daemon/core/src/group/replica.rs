@@ -25,6 +25,9 @@ use crate::election::{self, Election};
 use crate::mutation::{Mutations, mutated};
 use crate::store::Store;
 
+/// How long a transfer of leadership usually takes at most.
+const HANDOVER_TIME: Duration = Duration::from_millis(100);
+
 /// A new view that still has no leader after this time is reported as leaderless. Electing a leader usually takes a few
 /// round trips.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
@@ -68,6 +71,8 @@ pub(super) struct Replica {
     /// The designated leader of a view that has had no leader yet, and when this replica entered the view.
     successor: Option<(Option<NodeId>, Instant)>,
     leader_heard: Instant,
+    /// Until when a replica that this leader has asked may still take over.
+    handover_end: Instant,
     /// When the last message from a member of the view arrived.
     heard: Instant,
     may_lead: bool,
@@ -122,6 +127,7 @@ impl Replica {
             leader: None,
             successor: None,
             leader_heard: now,
+            handover_end: now,
             heard: now,
             may_lead: true,
             halted: false,
@@ -520,7 +526,13 @@ impl Replica {
             return false;
         }
         election.hand_over(now, &state, to);
+        self.handover_end = now + HANDOVER_TIME;
         true
+    }
+
+    /// Whether a planned change of leader or view is under way.
+    pub(super) fn is_leaving(&self, now: Instant) -> bool {
+        self.broadcast.stopped() || now < self.handover_end
     }
 
     /// Halts the replica at a command that it cannot decode. Leaders append only valid commands, so the command must

@@ -2,6 +2,7 @@
 
 mod fields;
 mod mutations;
+mod previous;
 mod reservations;
 
 use std::collections::VecDeque;
@@ -133,6 +134,7 @@ pub(super) struct Requests {
     latches: Option<Box<Latches>>,
     /// `None` once the entries that commits were checked against are applied.
     unapplied: Option<Box<Unapplied>>,
+    previous: previous::PreviousCommits,
     pub(super) watchers: Watchers,
     waits: Waits,
     lock_queues: LockQueues,
@@ -160,6 +162,7 @@ impl Requests {
             expirer: Expirer::default(),
             latches: None,
             unapplied: None,
+            previous: Default::default(),
             waits,
             lock_queues: LockQueues::default(),
             trackers: None,
@@ -472,8 +475,7 @@ impl Requests {
             if Call::is_execute_for(command) {
                 self.note_receipts(cx.now, command);
             }
-            // A gateway below level 10 deletes a queue that has lost its last element, and means its deliveries to stay.
-            let may_pass_on = options.no_unacked.is_none() || !Call::is_execute(command);
+            let may_pass_on = self.previous.may_pass_on(options, command);
             cx.clock.propose_stamped_with(cx.now, cx.replica, command, may_pass_on)
         } else {
             cx.replica.broadcast.propose(Entry { kind: EntryKind::Command, body: command })
@@ -487,6 +489,7 @@ impl Requests {
             self.subscribes.drain(..self.subscribes.len() - pending);
             self.subscribes.push_back(index);
         }
+        self.previous.note_append(options, command, index);
         self.lock_queues.handle_append(cx, &mut self.waiting, command);
         let CommitOptions { is_merged, is_immediate, is_draining, no_unacked, .. } = *options;
         // The log lacks the guard, so only the client can submit the call again if its entry meets a lock.
@@ -840,6 +843,7 @@ impl Requests {
     pub(super) fn refuse_waiting(&mut self, replica: &Replica, why: &Refusal, sink: &mut Sink) {
         // Another leader may replace the unapplied entries.
         self.unapplied = None;
+        self.previous = Default::default();
         self.expirer = Expirer::default();
         for attempt in self.latches.take().into_iter().flat_map(|latches| latches.into_attempts()) {
             replica.refuse(attempt.reply_to, attempt.id, why.clone(), sink);

@@ -6,7 +6,7 @@
 //! A partition is flushed in [pages](super::scan) instead if a prefix exceeds 256 bytes, or if its store declines the entry
 //! (daemon/store/src/keyspace/flush.rs). A [latch] makes the entries and pages of all partitions atomic.
 //!
-//! A request waits at its leader until the keys have no locks (daemon/core/src/group/latches/scopes.rs). If it times
+//! Without one, a request waits at its leader until the keys have no locks (daemon/core/src/group/latches/scopes.rs). If it times
 //! out behind bulk work it is made again, since giving up would leave that partition's keys.
 
 mod latch;
@@ -84,7 +84,7 @@ impl Flusher {
             {
                 if let Some(mut flush) = keyspace.flush(slots) {
                     flush.spares_locks = true;
-                    io.send(slots.first.0.into(), Call::Request(Request::Flush(flush, latch)));
+                    io.send(0, Call::Request(Request::Flush(flush, latch)));
                     expected_ends.insert(slots.first, slots.last);
                     in_flight += 1;
                 }
@@ -97,7 +97,10 @@ impl Flusher {
                     .map(|(first, last)| SlotRange { first, last });
                 match result {
                     Ok(()) => return Ok(ranges.filter(|_| is_declined).collect()),
-                    Err(failure) if !wait.excuses(io, &failure, &failed).await => return Err(failure),
+                    // The flush's own latch would count as bulk work, and keeps all other work out.
+                    Err(failure) if self.latch.is_some() || !wait.excuses(io, &failure, &failed).await => {
+                        return Err(failure);
+                    }
                     Err(_) => {}
                 }
                 waiting.extend(ranges);
@@ -106,24 +109,23 @@ impl Flusher {
             }
             in_flight -= 1;
             self.latch.iter_mut().for_each(|latch| latch.renew(io));
-            match io.receive().await {
-                (_, Ok(Answer::Flushed(slots @ SlotRange { first, last }))) => {
+            match io.receive().await.1 {
+                Ok(Answer::Flushed(slots @ SlotRange { first, last })) => {
                     self.has_written = true;
                     self.flushed.push(slots);
                     let end = expected_ends.remove(&first).filter(|end| last < *end);
                     waiting.extend(end.map(|end| SlotRange { first: Slot(last.0 + 1), last: end }));
                 }
-                (first, Ok(Answer::Unsuited)) => drop(expected_ends.remove(&Slot(first as u16))),
-                (_, Err(Failure::LevelTooLow)) => {}
-                (_, Err(Failure::Declined(Decline::Guard))) => is_declined = true,
-                (_, Err(Failure::Uncertain(write))) => {
+                Ok(Answer::Unsuited) | Err(Failure::LevelTooLow) => {}
+                Err(Failure::Declined(Decline::Guard)) => is_declined = true,
+                Err(Failure::Uncertain(write)) => {
                     self.has_written = true;
                     self.uncertain.extend(write);
                     result = Err(Failure::Uncertain(None));
                 }
                 // An unknown outcome must not be reported as a failure, nor be followed by another request.
                 _ if matches!(result, Err(Failure::Uncertain(_))) => {}
-                (_, outcome) => result = outcome.and(Err(Failure::unexpected())),
+                outcome => result = outcome.and(Err(Failure::unexpected())),
             }
         }
     }

@@ -273,8 +273,9 @@ impl Walk {
         self.goal == Goal::Delete
     }
 
+    /// Where a flush waits for bulk work. None can hold the keys of its latch.
     fn flushed_slot(&self) -> Option<Slot> {
-        self.writes().then_some(self.slots.first)
+        (self.writes() && self.flusher.latch.is_none()).then_some(self.slots.first)
     }
 
     /// Whether the client's result stays correct if several daemons walk the same partition.

@@ -10,7 +10,7 @@
 //! Only an entry that [passes its changes on](haystack_wire::message::data::stamp_with) does this, so older logs replay as
 //! they were applied. Any transaction that uses deliveries also uses their queue, so the queue's lock and version cover them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_instrument::mutation::mutate;
@@ -130,9 +130,10 @@ impl Keyspace {
         }
         let mut fates = changes.clone().filter_map(|(key, change)| Some((key, Fate::of(change)?))).peekable();
         if fates.peek().is_some() && self.has_any_deliveries() {
-            fates.for_each(|(queue, fate)| {
-                self.pass_on(queue, fate, |key| changes.clone().any(|(own, _)| own == key))
-            });
+            let written = BTreeSet::from_iter(
+                changes.map(|(key, _)| &key[..]).filter(|key| unacked_queue(key).is_some()),
+            );
+            fates.for_each(|(queue, fate)| self.pass_on(queue, fate, |key| written.contains(key)));
         }
     }
 

@@ -97,16 +97,15 @@ impl ScopeReservations {
     }
 
     pub(super) fn has_flush(&self) -> bool {
-        self.by_rank.values().any(|it| it.is_flush || it.excludes_readers)
+        self.by_rank.values().any(|it| it.is_flush)
     }
 
     pub(super) fn exclude_readers(&mut self, rank: Rank) {
         self.by_rank.entry(rank).and_modify(|it| it.excludes_readers = true);
     }
 
-    /// A silent holder keeps its scopes until a writer needs them, but readers have no place in the queue that would show it.
-    pub(super) fn admit_readers(&mut self, rank: Rank) {
-        self.by_rank.entry(rank).and_modify(|it| it.excludes_readers = false);
+    pub(super) fn excludes_readers(&self, rank: Rank) -> bool {
+        self.by_rank.get(&rank).is_some_and(|it| it.excludes_readers)
     }
 
     pub(super) fn excluding_readers(&self) -> impl Iterator<Item = &[Scope]> {

@@ -27,6 +27,12 @@ impl Requests {
         self.latches.as_ref().is_some_and(|latches| latches.has_flush())
     }
 
+    /// Whether a flush of several partitions has begun. It needs its latch to be atomic, so the leader postpones a planned change
+    /// of leader or view.
+    pub(in crate::group) fn excludes_readers(&self) -> bool {
+        self.latches.as_ref().is_some_and(|latches| latches.excludes_readers())
+    }
+
     /// The one test for conflicts, of a command that admission would append. Returns why its client must take another way.
     #[inline]
     pub(super) fn check_conflicts(
@@ -153,6 +159,9 @@ impl Requests {
         // Once the view has ended, the next view may accept writes.
         let store = cx.replica.store().filter(|_| !cx.replica.is_over()).ok_or(Refusal::NotReady)?;
         check.keys.iter().try_for_each(|(key, _)| store.rows().check_owned(key))?;
+        if check.excludes_readers && cx.replica.is_leaving(cx.now) {
+            return Err(Refusal::Overloaded);
+        }
         mutate!(cx.replica, ScopeUnchecked => return Ok(true));
         // A delayed copy of the `Reserve` may have got a lost latch again. If it did so at the same index, nothing was missed.
         let has_lasted = |(latch, since)| {

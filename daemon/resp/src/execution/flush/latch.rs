@@ -7,7 +7,8 @@
 //!
 //! The instant lies between steps 2 and 3: in each partition, no read or write falls between it and the deletion. A flush that
 //! loses its latch in step 3 cannot start again, since that would delete the writes that have followed it in other partitions.
-//! It goes on without the latch there, and reports its outcome as unknown.
+//! It goes on without the latch there, and reports its outcome as unknown. That takes a failure, since leaders postpone
+//! planned changes.
 
 use haystack_client_core::data::Request;
 use haystack_wire::Instant;
@@ -51,27 +52,31 @@ impl FlushLatch {
         let mut patience = 0;
         while io.read().now < until {
             patience += 1;
-            let is_held = self.ask(io, &scopes, patience).await? && self.has_lasted(io).await?;
+            let requests = plan(&*io.map().await?, Some(self.id), &scopes, Vec::new());
+            let is_held = self.ask(io, &requests, patience).await? && self.has_lasted(io).await?;
             if is_cancelled() {
                 return Err(Failure::cancelled());
             }
             if is_held {
                 return Ok(());
             }
+            let busy = self.visits.iter().position(|(_, since)| since.is_none());
             self.release(io);
-            // Leaders remember a latch that was released.
-            self.id = self.id.wrapping_add(1);
+            // Outwait that partition's work without stopping the writers of the others.
+            if let Some(at) = busy {
+                self.ask(io, &[Reserve { latch: Some(self.id), ..requests[at].clone() }], patience).await?;
+                self.release(io);
+            }
         }
         Err(Failure::timeout("its keys were busy for too long"))
     }
 
     /// Returns whether all partitions have granted the latch.
-    async fn ask(&mut self, io: &Io, scopes: &[Scope], patience: u32) -> Result<bool, Failure> {
-        let requests = plan(&*io.map().await?, Some(self.id), scopes, Vec::new());
-        if !probe(io, &requests).await? {
+    async fn ask(&mut self, io: &Io, requests: &[Reserve], patience: u32) -> Result<bool, Failure> {
+        if !probe(io, requests).await? {
             return Ok(false);
         }
-        for (at, request) in requests.into_iter().enumerate() {
+        for (at, request) in requests.iter().cloned().enumerate() {
             self.visits.push((request.slots, None));
             self.visits[at].1 = if at == 0 {
                 let slot = request.slots.first;
@@ -135,5 +140,7 @@ impl FlushLatch {
         for (slots, _) in self.visits.drain(..) {
             io.send(0, Call::Notify(Request::Query(Query::Release { latch: self.id, key: key_in(slots) })));
         }
+        // Leaders remember a latch that was released.
+        self.id = self.id.wrapping_add(1);
     }
 }

@@ -167,3 +167,19 @@ fn latch_requests_and_wrapped_calls_need_the_rights_of_what_they_do() {
         assert_eq!(rights.map(|rights| is_permitted(rights, &request(1, command.clone()))), expected);
     }
 }
+
+#[test]
+fn the_finish_of_a_commit_from_before_level_10_leaves_deliveries_alone() {
+    for no_unacked in [Some(0), None] {
+        let mut leader = Leader::new();
+        leader.alone.group.replica.level = Level::LATEST;
+        assert_eq!(leader.commit(CommitOptions { no_unacked, ..PLAIN }, &prepare(1, "a")), None);
+        let id = transaction_id(1);
+        let lock = leader.store().locks().lock_of(id, b"a").unwrap();
+        let updates = vec![Update { key: "a".into(), lock, change: data::Change::Delete }];
+        leader.submit(encode_whole(&Call::Finish { id, updates, unchanged: Vec::new() }));
+        let log = &leader.alone.group.replica.broadcast;
+        let last = log.entry(LogIndex(log.len().0 - 1)).unwrap();
+        assert_eq!(data::passes_on(last.body), no_unacked.is_none());
+    }
+}

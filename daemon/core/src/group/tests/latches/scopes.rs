@@ -223,3 +223,16 @@ fn a_flush_needs_its_latch_which_keeps_readers_out_until_it_is_released() {
     leader.send(&release(1));
     assert!(leader.serves(&read("a")));
 }
+
+#[test]
+fn a_silent_flush_loses_its_latch_once_readers_are_admitted() {
+    let mut leader = Leader::new();
+    let take = leader.take_scope(1, "a");
+    let latch = leader.position(take).map(|since| (1, since));
+    leader.send(&Query::Check(Check { latch, excludes_readers: true, ..Check::of(leader.store().slots()) }));
+    leader.pass(5001);
+    assert!(leader.serves(&Query::Fetch(Fetch::plain(wanted("a")))));
+    let flush = Flush::new(Slot(0), [(Database::default(), "a".into())]).unwrap();
+    let flush = Call::Flush { session: leader.session, seq: 1, ack_below: 1, flush };
+    assert_eq!(leader.commit(latched(1), &flush), Some(Refusal::Declined(Decline::Guard)));
+}

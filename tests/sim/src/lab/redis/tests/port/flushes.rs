@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use haystack_kit::LinkFault;
+use haystack_wire::message::plan::{self, Order};
 use haystack_wire::named_lock;
 
 use super::*;
@@ -150,6 +151,20 @@ fn a_flush_without_a_majority_has_no_effect() {
     (1..3).for_each(|at| store.set_paused(at, false));
     store.until("a write", || ask(redis, "SET key0 new") == "+OK");
     check(redis, "DBSIZE", ":20");
+}
+
+#[test]
+fn a_flush_that_a_leader_refuses_does_not_keep_readers_out() {
+    let store = Store::start();
+    let redis = &mut store.raw(0);
+    check(redis, "SET key 1", "+OK");
+    assert!(store.order(Order::Set(plan::Settings { min_replicas_for_writes: 3, ..Default::default() })));
+    store.kill(2);
+    store.until("a refusal", || ask(redis, "SET other 1").contains("no effect"));
+    let start = store.now();
+    assert!(ask(redis, "FLUSHALL").contains("no effect"));
+    check(redis, "GET key", "$1 1");
+    assert!(store.now() - start < 4 * SECONDS, "{}", store.now() - start);
 }
 
 #[test]
