@@ -163,7 +163,7 @@ impl Answered<'_> {
                 }
                 Step::Fail(Error::NeverApplied)
             }
-            Outcome::SessionExpired => self.on_write_expired(false),
+            Outcome::SessionExpired => self.on_write_expired(true),
             _ => Step::Malformed,
         }
     }

@@ -517,6 +517,29 @@ fn a_large_commit_that_begins_with_an_outdated_map_starts_again_in_the_new_histo
 }
 
 #[test]
+fn a_large_commit_whose_session_has_expired_is_decided_in_a_new_one() {
+    let mut sim = ClientSim::ready(1);
+    let has_expired = std::cell::Cell::new(false);
+    sim.daemons[0].rule = Some(Box::new(move |request| {
+        let RequestBody::Command(command) = &request.body else { return None };
+        let session = SessionId { group: request.group, index: LogIndex(1) };
+        let share = Share { slots: SlotRange { first: Slot(0), last: Slot(16383) }, below: LogIndex(9) };
+        Some(Act::Answer(match LargeCall::of(command)? {
+            LargeCall::Open { primary, .. } => {
+                LargeReply::Opened(TransactionId { session, seq: LARGE_SEQ, primary }).into()
+            }
+            LargeCall::Stage { .. } => LargeReply::Staged(share).into(),
+            LargeCall::Decide { .. } if !has_expired.replace(true) => Outcome::SessionExpired,
+            LargeCall::Decide { .. } => Outcome::Executed { at: UNCOMMITTED, decision: Bytes::new() },
+            _ => LargeReply::Done.into(),
+        }))
+    }));
+    let transaction = Transaction::single(key(0), Action::Delete);
+    let op = sim.begin(Request::Large(Box::new(LargeCommit { transaction, ..LargeCommit::default() })), 5000);
+    assert_matches!(sim.end(op), Ok(Answer::Executed { verdict: Verdict::Then(_), .. }));
+}
+
+#[test]
 fn remote_values_that_do_not_fit_into_execute_fail_the_transaction() {
     let mut sim = ClientSim::ready(4);
     for eighth in [0, 2, 4] {

@@ -19,13 +19,10 @@ use crate::execution::scan::{Goal, Status, Walk, lists_keys};
 use crate::execution::scopes::{ask_all, plan};
 use crate::execution::task::{Io, Task};
 
-/// A page of `SCAN` examines at least this many keys, since each takes a round to a majority.
+/// A page of `SCAN` examines at least this many keys, since all requests of a transaction share one timeout.
 const PAGE_KEYS_MIN: usize = 256;
-/// The same for the later pages of a scan.
-const LATER_PAGE_KEYS_MIN: usize = 1024;
-/// A script that asks for a second page is probably in a loop. It gets this many more pages for each one read so far,
-/// since every pass repeats all its commands.
-const PAGES_AHEAD: usize = 31;
+/// A script that asks for a second page is probably in a loop. It gets this many more pages for each one read so far.
+const PAGES_AHEAD: usize = 3;
 
 #[derive(Clone, Debug)]
 pub(in crate::execution) struct Lister {
@@ -146,10 +143,7 @@ fn walk(listing: &Listing, cursors: &Locked<Cursors>, may_have_unacked: bool) ->
         (b"dbsize", []) => Walk::new(Goal::Count, keyspace, None),
         (b"flushdb", []) => Walk::flush(Goal::List, keyspace, may_have_unacked),
         (b"keys", [pattern]) => Walk::new(Goal::List, keyspace, Some(pattern.clone())),
-        (b"scan", [cursor, ..]) => {
-            let count = if cursor == "0" { PAGE_KEYS_MIN } else { LATER_PAGE_KEYS_MIN };
-            Ok(Walk::scan(words, keyspace, &cursors.read())?.with_count_min(count))
-        }
+        (b"scan", [_, ..]) => Ok(Walk::scan(words, keyspace, &cursors.read())?.with_count_min(PAGE_KEYS_MIN)),
         _ => Err(SYNTAX),
     }
 }
