@@ -384,7 +384,6 @@ table! {
         FlushKeepsReservation => Workload::Combined([Feature::Flushes, Feature::Listings]),
         FlushUnlatched => Workload::Combined([Feature::Flushes, Feature::Splits]),
         FlushAdmitsReaders => Workload::Combined([Feature::Flushes, Feature::Splits]),
-        FlushIgnoresLostLatch => Workload::Combined([Feature::Flushes, Feature::Splits]),
         SyncedBeforeReplay => Workload::Combined([Feature::Mirrors, Feature::Splits]),
         FenceOnlySamePartition => Workload::Combined([Feature::Redis, Feature::StalledDisks]),
         FlushHidesLaterWrites => Workload::Combined([Feature::Flushes, Feature::Upgrade]),

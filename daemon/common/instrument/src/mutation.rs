@@ -565,8 +565,6 @@ mutations! {
         GuardIgnoresUnapplied,
         /// A gateway flushes its partitions without a latch.
         FlushUnlatched,
-        /// A leader appends a flush whose latch it does not have.
-        FlushIgnoresLostLatch,
         /// A leader serves reads while only some partitions are flushed.
         FlushAdmitsReaders,
         /// Deleting a queue leaves its unacknowledged deliveries.

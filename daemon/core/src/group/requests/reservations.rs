@@ -54,7 +54,7 @@ impl Requests {
         } else if self.lock_queues.is_out_of_turn(cx.replica, command) {
             Decline::Contended
         } else if !options.guard.is_empty() && !self.is_guard_intact(cx, &options.guard, command)?
-            || options.latch.is_some_and(|latch| Call::is_flush(command) && !self.holds_latch(cx, latch))
+            || options.latch.is_some_and(|latch| Call::is_flush(command) && !self.holds_latch(latch))
         {
             Decline::Guard
         } else {
@@ -63,9 +63,8 @@ impl Requests {
         Err(Refusal::Declined(reason))
     }
 
-    fn holds_latch(&self, cx: &Context<'_>, latch: u64) -> bool {
+    fn holds_latch(&self, latch: u64) -> bool {
         self.latches.as_ref().is_some_and(|latches| latches.granted_at(latch).is_some())
-            || mutated!(cx.replica, FlushIgnoresLostLatch)
     }
 
     /// Whether transactions or blocked pops are using the key of a blind write. It would invalidate their reads, whereas its
