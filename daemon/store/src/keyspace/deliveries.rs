@@ -149,11 +149,7 @@ impl Keyspace {
             }
             match fate {
                 Fate::Expire(expiry) => set_expiry(&mut self.rows, &key, deadline, expiry),
-                // Watchers are not told, since the changes that one entry may record are limited by its own keys.
-                Fate::Delete => {
-                    set_expiry(&mut self.rows, &key, deadline, Expiry::Never);
-                    self.set_record(&key, None);
-                }
+                Fate::Delete => self.change_found(&key, deadline, &Change::Delete),
             }
         }
     }
