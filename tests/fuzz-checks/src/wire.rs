@@ -50,9 +50,14 @@ pub fn command(data: &[u8]) {
     if let Some(envelope) = envelope::Envelope::open(&command) {
         // Default options are encoded without an envelope.
         let again = envelope::Envelope::wrap(Level::LATEST, &envelope.options, &envelope.call);
+        // A decision that precedes backups is immediate, whether or not its encoding says so.
+        let normalized = |mut it: envelope::Envelope| {
+            it.options.is_immediate |= it.options.precedes_backups;
+            it
+        };
         assert!(
             again == envelope.call
-                || envelope::Envelope::open(&again).is_some_and(|it| it.call == envelope.call)
+                || envelope::Envelope::open(&again).map(normalized) == Some(normalized(envelope))
         );
     }
 }

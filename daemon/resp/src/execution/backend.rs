@@ -674,7 +674,7 @@ impl Backend {
     /// them, so this sends one that changes nothing. If it fails, the next write has the same effect.
     pub(super) fn acknowledge(&mut self, key: Bytes) {
         let request = Transaction::single(key, Action::Expire(Expiry::Keep));
-        let _ = self.client.submit(self.now, request, self.now + TIMEOUT);
+        self.notify(request.into(), TIMEOUT);
     }
 
     pub(crate) fn uncertain_write(&self, id: u64) -> Option<UncertainWrite> {

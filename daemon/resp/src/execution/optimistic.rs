@@ -179,7 +179,7 @@ pub(super) enum Phase {
     Taking(ScopeTask),
     /// The transaction has nothing to write, and checks that its scopes have stayed reserved.
     Checking(ScopeTask),
-    /// See [`previous`].
+    /// Below feature level 10, the transaction looks for unacknowledged deliveries of the keys that it deletes.
     Searching(Box<UnackedSearch>),
     /// The transaction waits for its predecessors, and then repeats its pass.
     Following,
@@ -245,7 +245,7 @@ struct Attempt {
 pub(super) struct Fallbacks {
     /// Whether a commit was refused for lack of memory. Only then is it worth finding out what the edits replace.
     found_store_full: bool,
-    /// See [`previous`].
+    /// Below feature level 10, whether the transaction finds deliveries itself, instead of having its commit refused for them.
     searches_unacked: bool,
     /// Whether the next script must run alone and without guesses, since either may be why a script was aborted.
     pub(super) is_suspect: bool,

@@ -107,8 +107,9 @@ pub(crate) struct Status {
     pub(crate) bytes: usize,
     /// The partitions that other daemons walk.
     pub(crate) skipped: SortedSet<GroupId>,
-    /// Whether a flush has yet to reach its pages, and whether its client has given up on it by then.
+    /// Whether a flush has yet to reach its pages.
     pub(crate) is_flushing: bool,
+    /// Whether its client has given up by then. A flush that still waits for its latch must not begin.
     pub(crate) is_cancelled: bool,
     /// The time from which a scan returns what it has.
     pub(crate) late_from: Option<Instant>,

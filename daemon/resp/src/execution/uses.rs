@@ -32,7 +32,6 @@ pub(super) fn report_uses<'a>(backend: &mut Backend, keys: impl IntoIterator<Ite
     let count = (REPORT_BYTES_MAX / longest).clamp(1, REPORT_KEYS_MAX);
     for keys in partitions.values().flat_map(|keys| keys.chunks(count)) {
         let keys = keys.iter().map(|key| Wanted { key: Bytes::clone(key), needs_value: false }).collect();
-        let _ =
-            backend.client.submit(backend.now, Request::from(Fetch::peek(keys)), backend.now + REPORT_TIME);
+        backend.notify(Request::from(Fetch::peek(keys)), REPORT_TIME);
     }
 }

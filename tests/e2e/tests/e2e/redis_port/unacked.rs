@@ -74,9 +74,13 @@ fn the_jobs_of_a_queue_that_haystackctl_has_deleted_do_not_return() {
     // A queue whose only job is popped is an absent key.
     let cases = ["delete z --db 3", "delete --prefix z --db 3"].map(|it| [(it, "1 a 2 b"), (it, "1 a")]);
     for (removal, jobs) in cases.concat() {
-        assert!(ask(&mut admin, &format!("SELECT 3;ZADD z {jobs}")).starts_with(':'));
+        let added = if jobs == "1 a" { ":1" } else { ":2" };
+        assert_eq!(ask(&mut admin, &format!("SELECT 3;ZADD z {jobs}")), added);
         let worker = hold(&store, 3, "BZPOPMIN z 0");
-        store.cluster.ctl(&Vec::from_iter(removal.split(' ')));
+        let output = store.cluster.ctl(&Vec::from_iter(removal.split(' ')));
+        // Deleting one absent key has the exit status 1.
+        let is_absent = jobs == "1 a" && !removal.contains("--prefix");
+        assert_eq!(output.status.code(), Some(is_absent.into()), "{removal} of {jobs}: {output:?}");
         settle(&store, worker);
         assert_eq!(ask(&mut admin, "EXISTS z"), ":0", "{removal} of {jobs}");
     }
