@@ -91,7 +91,8 @@ impl Group {
             .iter()
             .filter(|attempt| !matches!(attempt.state, State::Ended(_)) && now < attempt.used + SILENCE_MAX);
         let time_left = active.filter_map(|attempt| attempt.reading.as_ref()?.time_left(now)).max();
-        let rate_min = per_second(log.tails().transfer, COPY_MAX).max(1);
+        // The lowest rate does not shrink with the free memory, as a copy's does. Writes would time out on a full node.
+        let rate_min = per_second(log.limits().tail_transfer, COPY_MAX).max(1);
         let is_paced = room.is_some() && self.replica.leads() && !mutated!(self.replica, BackupUnpaced);
         backups.pace.rate =
             time_left.filter(|_| is_paced).map(|time| per_second(log_room, time).max(rate_min));

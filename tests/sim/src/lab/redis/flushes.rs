@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use haystack_core::broadcast::Limits;
 use haystack_core::mutation::Mutations;
 use haystack_resp::Reply;
 use haystack_wire::database::Database;
@@ -36,12 +37,17 @@ fn partition_of(world: &World, database: u64) -> GroupId {
 
 /// Starts a cluster, and writes to [`FLUSHED`] until it is full. The seed selects durability, and strings or lists that are too
 /// long to be freed at once.
-fn full_cluster(seed: u64, nodes: usize, mutations: Mutations) -> Result<Cluster, Violation> {
+fn full_cluster(
+    seed: u64,
+    nodes: usize,
+    tail_transfer: u64,
+    mutations: Mutations,
+) -> Result<Cluster, Violation> {
     let mut scenario = super::scenario(seed, 4, mutations);
     scenario.shape.founders = nodes;
     scenario.shape.degree = 3;
     scenario.memory_limit = Some(LIMIT);
-    scenario.limits.tail_transfer = LIMIT / 4;
+    scenario.limits.tail_transfer = tail_transfer;
     scenario.limits.tail_lagging = LIMIT / 8;
     if let Some(storage) = &mut scenario.storage {
         storage.limits.segment = 1 << 20;
@@ -95,7 +101,9 @@ fn flush_and_write(sim: &mut Cluster, databases: Vec<u64>) -> Check {
 /// to other partitions, whose leaders may have no replica of the flushed one.
 pub(crate) fn a_flush_during_a_backup(seed: u64, mutations: Mutations) -> Check {
     let is_wide = seed & 4 != 0;
-    let mut sim = full_cluster(seed, if is_wide { 5 } else { 3 }, mutations)?;
+    // The default gives the lowest write rate that the manual promises during a backup.
+    let tail_transfer = Limits::default().tail_transfer;
+    let mut sim = full_cluster(seed, if is_wide { 5 } else { 3 }, tail_transfer, mutations)?;
     let filter = Box::new(|request: &BackupRequest| matches!(request.step, Step::Read { .. }));
     let gate = Rc::new(RefCell::new(Gate { filter: Some(filter), ..Gate::default() }));
     let closed = Rc::clone(&gate);
@@ -106,7 +114,7 @@ pub(crate) fn a_flush_during_a_backup(seed: u64, mutations: Mutations) -> Check 
 
 /// A replica copies a full partition, which would take a minute. A flush must end that copy, and free the memory.
 pub(crate) fn a_flush_during_a_copy(seed: u64, mutations: Mutations) -> Check {
-    let mut sim = full_cluster(seed, 4, mutations)?;
+    let mut sim = full_cluster(seed, 4, LIMIT / 4, mutations)?;
     let group = partition_of(&sim.world, FLUSHED);
     submit_order(&mut sim, &Order::Set(Settings { snapshot_rate: 32 << 10, ..Settings::default() }))?;
     let holds = |at: &usize| sim.world.replica(*at, group).is_some();
