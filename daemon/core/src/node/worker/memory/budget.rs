@@ -305,7 +305,7 @@ impl Budget {
         // overshooting the limit despite that delay.
         let leaders = shared.len() as u64;
         let mut credit = u64::MAX;
-        self.accounts.clear();
+        let earlier = std::mem::take(&mut self.accounts);
         for (node, Shared { stored, reserved, packing, mut caches }) in shared {
             let (mut usage, withheld) = match self.peers.get(&node) {
                 _ if node == self.me => (
@@ -320,6 +320,9 @@ impl Budget {
             };
             let disk = self.disk_of(node);
             let mut need = Need::default();
+            if earlier.get(&node).is_some_and(|account| usage.limit < account.usage.limit) {
+                self.requests.withdraw(node);
+            }
             caches.wanted = self.requests.on(node);
             match self.peers.get(&node) {
                 Some(peer) => caches.add_discarded(&peer.caches),

@@ -130,7 +130,9 @@ impl CacheAccount {
             usage.limit.saturating_sub(self.with_copies(usage).without(self.reclaimable()).used);
         // Beside much protected data, the caches still get half of the rest.
         let reserve = (usage.limit / RESERVE_DIVISOR).min(RESERVE_MAX).min(unprotected / 2);
-        let least_room = self.wanted.saturating_add(reserve / 4);
+        // A request may date from a higher limit. If even empty caches leave too little room, its write is refused anyway.
+        let wanted = if self.wanted <= unprotected { self.wanted } else { 0 };
+        let least_room = wanted.saturating_add(reserve / 4);
         let excess = |used: u64, room: u64| {
             used.saturating_sub(self.freeing).saturating_add(room).saturating_sub(usage.limit)
         };
@@ -148,7 +150,7 @@ impl CacheAccount {
         Need {
             settled: fraction(step, settled),
             copies: fraction(of_copies, self.learning_evictable),
-            is_blocked: excess(used, self.wanted.max(reserve / 4)) > 0,
+            is_blocked: excess(used, wanted.max(reserve / 4)) > 0,
         }
     }
 }
@@ -191,6 +193,11 @@ impl Requests {
             }
         }
         is_news
+    }
+
+    /// Withdraws the request for a node whose limit has fallen. It may be a share of the old limit, and writes ask again.
+    pub(super) fn withdraw(&mut self, node: NodeId) {
+        self.own.remove(&node);
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
@@ -243,6 +250,13 @@ mod tests {
         let account = CacheAccount { evictable: 600, wanted: 300, ..CacheAccount::default() };
         assert!(account.need(USAGE, 700).settled <= 0.0);
         assert!(account.need(USAGE, 650).settled > 0.0);
+    }
+
+    #[test]
+    fn caches_are_not_emptied_for_more_room_than_they_can_make() {
+        let asked = |wanted| CacheAccount { evictable: 500, wanted, ..CacheAccount::default() };
+        assert!(asked(900).need(USAGE, u64::MAX).settled > 0.0);
+        assert!(asked(901).need(USAGE, u64::MAX).settled <= 0.0);
     }
 
     #[test]
