@@ -170,6 +170,7 @@ table! {
         LeasesAgeInOutage => once(outages::a_registration_across_outages),
         _ => once(outages::a_registration_across_a_stall),
         _ => over_seeds(outages::deadlines_through_handovers),
+        StampAgeLostInRestart => once(outages::a_failover_after_restarts_of_both_followers),
         _ => once(outages::a_reboot_whose_last_clock_decides),
         _ => once(outages::an_outage_that_is_measured_too_late),
         _ => once(outages::a_clock_that_gains_while_a_host_is_down),

@@ -268,6 +268,8 @@ mutations! {
         PastClockVotes,
         /// A replica counts a time stamp's age from when it applies the entry.
         StampAgedFromApply,
+        /// A replica that restarts with a complete log is not told the age of its last time stamp.
+        StampAgeLostInRestart,
         /// The new half of a split starts its clock from the last time stamp.
         SplitRestartsClock,
         /// A lock whose key was deleted can be taken at once.

@@ -21,7 +21,7 @@ const TTL_STEP: u64 = 900 * MILLIS;
 const KEYS: u64 = 10;
 
 /// Writes a key, and reads it just before and after its deadline.
-fn follow_key(sim: &mut Cluster, ttl: u64, lateness_max: u64) {
+pub(crate) fn follow_key(sim: &mut Cluster, ttl: u64, lateness_max: u64) {
     user_at(sim, sim.world.auditor()).spawn(false, move |mut io| async move {
         let key = expiry::key(io.unique());
         let earliest = io.now() + ttl;

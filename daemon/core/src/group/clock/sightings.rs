@@ -2,8 +2,8 @@
 //!
 //! A new leader continues from the last time stamp, and must add its age. The time since applying the entry would omit the wait
 //! for its decision, and all the time before a late replica received it. So a replica counts from when the stamp entered its
-//! log, and tells that age to a candidate, and to each follower that it brings up to date. Each such age is a lower bound, so the
-//! highest is safe. A failover then loses only the time that two messages take.
+//! log, and tells that age to a candidate, to each follower that it brings up to date, and on each new link. Each such age is a
+//! lower bound, so the highest is safe. A failover then loses only the time that two messages take.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{LogIndex, NodeId};
@@ -14,8 +14,8 @@ use haystack_wire::message::data::unstamp;
 use haystack_wire::sorted::SortedMap;
 
 use super::{micros, offset_of};
-use crate::group::Group;
 use crate::group::replica::Replica;
+use crate::group::{Group, Out, Sink};
 use crate::mutation::{mutate, mutated};
 
 /// A time stamp, and the least [offset](super::Clock::offset) that follows from its age.
@@ -72,6 +72,16 @@ impl Group {
             .max((stamp == store.clock()).then_some(self.clock.offset))?;
         let age = micros(now).saturating_add_signed(offset).saturating_sub(stamp);
         (stamp > 0).then_some(PeerMessage::StampAge { group: self.id(), stamp, age })
+    }
+
+    /// Tells the age on a new link. The peer may have restarted with a complete log, which nobody synchronizes.
+    pub(crate) fn tell_stamp_age(&self, now: Instant, to: NodeId, sink: &mut Sink) {
+        mutate!(self.replica, StampAgeLostInRestart => return);
+        if self.replica.peers().contains(&to)
+            && let Some(message) = self.stamp_age(now)
+        {
+            sink.push_back(Out::Broadcast { to: [to].into_iter().collect(), message });
+        }
     }
 
     /// Handles a [`PeerMessage::StampAge`].

@@ -262,6 +262,7 @@ impl Cluster {
         self.membership.handle_link_up(cx.now, node);
         self.checkups.health.handle_link_up(node);
         cx.worker.limiter.invalidate();
+        cx.worker.tell_stamp_ages(cx.now, node);
         self.profiles.handle_link_up(cx, link, node);
         self.introduce(cx, link);
         self.ask_sites(cx);

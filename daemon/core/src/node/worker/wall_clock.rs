@@ -255,6 +255,10 @@ impl Worker {
         }
     }
 
+    pub(in crate::node) fn tell_stamp_ages(&mut self, now: Instant, to: NodeId) {
+        self.groups.values().for_each(|group| group.tell_stamp_age(now, to, &mut self.outputs));
+    }
+
     fn has_peers(&self) -> bool {
         let is_peer = |record: &NodeRecord| record.info.node != self.me && record.state != NodeState::Gone;
         self.map.as_ref().is_some_and(|map| map.nodes.iter().any(is_peer))

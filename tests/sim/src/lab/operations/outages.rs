@@ -6,13 +6,14 @@ use haystack_wire::ids::GroupId;
 use haystack_wire::message::data::Pattern;
 
 use super::{scenario, start_watch, transact};
+use crate::check::excuses::LATENESS_MAX;
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
 use crate::lab::{self, split};
 use crate::operations::calls::{self, op};
 use crate::operations::expiry;
 use crate::phases::outages::{CLOCKS_KNOWN_WITHIN, Outage, Startup, register};
-use crate::phases::workloads::{await_watchers, check_operations};
+use crate::phases::workloads::{are_users_idle, await_watchers, check_operations};
 use crate::phases::{handovers, restore_power};
 use crate::scenario::operations::Workload;
 use crate::scenario::wall_clocks::{DAY_MS, START_MS, WallClocks};
@@ -82,6 +83,21 @@ pub(crate) fn a_registration_across_a_stall(mutations: Mutations) -> Check {
 /// Leaders crash and return, and a partition splits.
 pub(crate) fn deadlines_through_handovers(seed: u64, mutations: Mutations) -> Check {
     handovers::play(&mut start(3, 3, mutations)?, &mut Dice::new(seed, "handovers"))
+}
+
+/// The followers restart in turn between two time stamps, and then the leader crashes.
+pub(crate) fn a_failover_after_restarts_of_both_followers(mutations: Mutations) -> Check {
+    let sim = &mut start(3, 3, mutations)?;
+    sim.pass(CLOCKS_KNOWN_WITHIN)?;
+    let leader = sim.world.leading_host();
+    handovers::follow_key(sim, 4 * SECONDS, LATENESS_MAX);
+    for host in [leader + 1, leader + 2, leader] {
+        sim.pass(600 * MILLIS)?;
+        sim.cut_power(&[host % 3]);
+        restore_power(sim)?;
+    }
+    sim.await_state("the key is read after the failover", are_users_idle)?;
+    check_operations(&sim.world)
 }
 
 /// A partition splits, and then all hosts reboot.
