@@ -48,6 +48,8 @@ pub struct Pending {
     pub level: Level,
     /// The partition's clock when the leader began to serve.
     pub term_start: u64,
+    /// The partition's clock now, if the leader serves.
+    pub time: Option<u64>,
     /// The queues on which the pending entries may store unacknowledged deliveries. It is outdated while `rows` is 0.
     pub(super) unacked_queues: KeyFilter,
     /// The pending entries' admissions, in log order.

@@ -532,6 +532,7 @@ impl Requests {
         let pending = self.proposals.reservations();
         pending.level = cx.replica.level;
         pending.term_start = cx.clock.term_start(cx.now, cx.replica);
+        pending.time = cx.replica.is_settled().then(|| cx.clock.time(cx.now, cx.replica));
         let Machine::Data(store) = &mut cx.replica.machine else { return Err(Refusal::Malformed) };
         // A `Subscribe` comes from a query, which has no headroom, so it does not show that a shortage has ended.
         if self.size_at_shortage.is_some()

@@ -11,6 +11,9 @@ use super::Admitter;
 use crate::keyspace::Remotes;
 use crate::pending::Pending;
 
+/// Gateways round the start of a time to live up by at most this many microseconds.
+const ROUNDING_MAX: u64 = 2000;
+
 /// The earliest start among the times to live of a collection and of its fields.
 fn start_of_edit(edit: &Edit) -> Option<u64> {
     let rows = if edit.kind == Type::Hash { &edit.rows[..] } else { &[] };
@@ -61,7 +64,13 @@ impl Admitter<'_> {
                 || matches!(action, Action::Edit(edit) if edit.base == Base::Deleted);
             check_level(start.is_some() || concerns_deliveries, pending)?;
             // A deposed leader gave the client this time. If its host was paused, the time precedes the client's command.
-            if start.is_some_and(|start| start < pending.term_start) && !remotes.contains_key(key) {
+            let is_early = |start: u64| start < pending.term_start && !remotes.contains_key(key);
+            // If the change of leaders has set the clock back, the time has yet to come, and would lengthen the time to live.
+            // Across partitions, differing wall clocks have that effect too, so a repetition would not help.
+            let is_ahead = |start: u64| {
+                remotes.is_empty() && pending.time.is_some_and(|time| start > time + ROUNDING_MAX)
+            };
+            if start.is_some_and(|start| is_early(start) || is_ahead(start)) {
                 return Err(Refusal::Declined(Decline::Guard));
             }
         }

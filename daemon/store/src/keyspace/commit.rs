@@ -31,7 +31,7 @@ type Planned<'t> = KeyChange<'t, Option<u64>>;
 pub(crate) struct Remotes<'a>(Vec<((u64, &'a [u8]), &'a Locked)>);
 
 impl Remotes<'_> {
-    const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 

@@ -12,6 +12,14 @@ impl Leader {
         self.transact(seq, Transaction::single("a".into(), action))
     }
 
+    /// A write whose time to live begins this many microseconds from now.
+    fn put_since(&self, seq: u64, ahead: u64) -> Call {
+        let group = &self.alone.group;
+        let time = group.clock.time(self.alone.now, &group.replica) + ahead;
+        let expiry = Expiry::Since { time, ttl_ms: 1000, date: None };
+        self.change_lock(seq, Action::Put { value: "v".into(), expiry })
+    }
+
     fn take_lock(&mut self, seq: u64, ttl_ms: u64) {
         let put = Action::Put { value: "owner".into(), expiry: Expiry::After(ttl_ms) };
         assert!(self.serves(&self.change_lock(seq, put)));
@@ -127,11 +135,19 @@ fn a_lease_needs_its_feature_level() {
 #[test]
 fn a_deadline_with_a_start_is_retried_until_the_leader_knows_its_feature_level() {
     let mut leader = Leader::new();
-    let expiry = Expiry::Since { time: 1 << 50, ttl_ms: 1000, date: None };
-    let write = leader.change_lock(1, Action::Put { value: "v".into(), expiry });
+    let write = leader.put_since(1, 0);
     leader.alone.group.set_level(Level::OLDEST);
     let id = leader.send(&write);
     assert_eq!(leader.outcomes[&id], Outcome::Refused(Refusal::Overloaded));
     leader.alone.group.set_level(Level::LATEST);
     assert!(leader.serves(&write));
+}
+
+#[test]
+fn a_time_to_live_cannot_begin_in_the_future() {
+    let mut leader = Leader::new();
+    leader.alone.group.set_level(Level::LATEST);
+    let id = leader.send(&leader.put_since(1, 50_000));
+    assert_eq!(leader.outcomes[&id], Outcome::Refused(Refusal::Declined(Decline::Guard)));
+    assert!(leader.serves(&leader.put_since(2, 1000)));
 }
