@@ -294,6 +294,7 @@ table! {
         _ => with_seed_0(redis_flushes::a_lock_that_takes_a_listed_name),
         FrozenStateStarvesWrites => over_seeds(redis_flushes::a_flush_during_a_backup),
         _ => over_seeds(redis_flushes::a_flush_during_a_copy),
+        BackupDuringFlush => with_seed_0(redis_flushes::a_backup_during_a_flush),
         AddedTwice => once(blind_writes::a_blind_write_that_is_repeated),
         BlindWriteIgnoresType => once(blind_writes::a_blind_write_behind_a_string),
         BlindWriteIgnoresLock => once(blind_writes::a_blind_write_behind_a_lock),

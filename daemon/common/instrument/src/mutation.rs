@@ -569,6 +569,8 @@ mutations! {
         FlushUnlatched,
         /// A leader serves reads while only some partitions are flushed.
         FlushAdmitsReaders,
+        /// A backup freezes partitions while only some are flushed.
+        BackupDuringFlush,
         /// Deleting a queue leaves its unacknowledged deliveries.
         DeliveriesOutliveQueue,
         /// A flush also hides keys that are written after it.

@@ -8,7 +8,7 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, NodeId, SessionId, ViewId};
 use haystack_wire::keys::Rights;
 use haystack_wire::level::Level;
-use haystack_wire::message::backup::{BackupRequest, Loss};
+use haystack_wire::message::backup::{BackupRequest, Loss, Step};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
 use haystack_wire::message::data::{Kind, Response};
@@ -165,6 +165,16 @@ impl Group {
             |request: &BackupRequest| self.backups.as_ref().is_none_or(|it| it.may_hold(now, request));
         let action = match decode_whole(request, "backup request") {
             Ok(request) if may_hold(&request) && self.large.delays_backup(cx, &request) => {
+                Action::Refuse(Refusal::Overloaded)
+            }
+            // Some partitions may be flushed and others not. Each keeps its latch until all are, so a backup that finds no latch
+            // in any of its holds has all of the flush or none.
+            Ok(request)
+                if may_hold(&request)
+                    && matches!(request.step, Step::Probe | Step::Hold | Step::HoldWithout(_))
+                    && self.requests.excludes_readers()
+                    && !mutated!(cx.replica, BackupDuringFlush) =>
+            {
                 Action::Refuse(Refusal::Overloaded)
             }
             Ok(request) => self.backups.get_or_insert_default().step(cx, &mut self.transfer, &request),

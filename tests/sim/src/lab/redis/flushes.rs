@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 use crate::lab::operations::spawn;
 use crate::lab::{self, submit_order};
 use crate::operations::backups::{self, Gate};
-use crate::phases::workloads::{await_gateways, for_each_gateway};
+use crate::phases::workloads::{are_users_idle, await_gateways, for_each_gateway};
 use crate::redis::connection::command;
 use crate::redis::flushes::{log_in, users};
 use crate::scenario::{MILLIS, SECONDS};
@@ -110,6 +110,32 @@ pub(crate) fn a_flush_during_a_backup(seed: u64, mutations: Mutations) -> Check 
     spawn(&mut sim, 0, |mut io| async move { backups::take(&mut io, 4 << 10, 0, closed).await.map(drop) });
     sim.await_state("the backup has begun", |_| !gate.borrow().waiting.is_empty())?;
     flush_and_write(&mut sim, if is_wide { vec![5, 9, 13] } else { vec![FLUSHED] })
+}
+
+/// A backup begins at each moment of a flush of several partitions. It must have all keys of one write, or none.
+pub(crate) fn a_backup_during_a_flush(seed: u64, mutations: Mutations) -> Check {
+    const KEYS: usize = 16;
+    let mut sim = lab::start(seed, super::scenario(seed, 4, mutations), mutations)?;
+    for delay in (0..60).map(|step| step * MILLIS / 5) {
+        let start = sim.world.now() + 2 * SECONDS;
+        connect(&mut sim, 0, move |mut io| async move {
+            let pairs = String::from_iter((0..KEYS).map(|number| format!(" key{number} 1")));
+            io.ask(vec![command(&format!("MSET{pairs}"))]).await?;
+            io.sleep(start.saturating_sub(io.now())).await;
+            io.ask(vec![command("FLUSHALL")]).await.map(drop)
+        });
+        spawn(&mut sim, 0, move |mut io| async move {
+            io.sleep((start + delay).saturating_sub(io.now())).await;
+            let result = backups::take(&mut io, 4 << 10, 0, Rc::default()).await?;
+            ensure!(result.is_ok(), Progress, "the backup fails: {result:?}");
+            let count = io.observed().backups.last().map_or(0, backups::File::len);
+            ensure!([0, KEYS].contains(&count), Cut, "a backup has {count} of the {KEYS} keys of one write");
+            Ok(())
+        });
+        await_gateways(&mut sim, "the flush")?;
+        sim.await_state("the backup ends", are_users_idle)?;
+    }
+    Ok(())
 }
 
 /// A replica copies a full partition, which would take a minute. A flush must end that copy, and free the memory.
