@@ -3,8 +3,8 @@
 //! # Contract
 //!
 //! An [`Interpreter`] evaluates a script on a private copy of its keys. Lua cannot be interrupted within a pattern
-//! match, and some patterns overflow its stack. The daemon therefore runs the interpreter in child processes, sandboxed
-//! by [`serve`].
+//! match, and its C code may have further faults than those that `build/edits.rs` repairs. The daemon therefore runs the
+//! interpreter in child processes, sandboxed by [`serve`].
 //!
 //! # Invariants
 //!
@@ -24,8 +24,13 @@ mod library;
 mod memory;
 mod msgpack;
 mod structs;
+#[cfg(test)]
+mod tests;
 mod values;
 mod worker;
+
+// A dependency only for its feature `external`.
+use mlua_sys as _;
 
 pub use frames::{Report, decode_report, encode_batch, encode_supply, frame_len};
 pub use interpreter::Interpreter;

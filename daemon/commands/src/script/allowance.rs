@@ -17,7 +17,7 @@
 //! of the ceiling. Loans and the bulk lane's allowances are then recalled even from running scripts, which have had no
 //! effect and start again.
 //!
-//! The limit excludes the stack, of which a deeply recursive pattern can use up to `ulimit -s`. Interpreters therefore
+//! The limit excludes the stack, which may grow to `ulimit -s`. Interpreters therefore
 //! set their `oom_score_adj` to 1000, so that the kernel kills them before the daemon. That does not help in a cgroup
 //! with `memory.oom.group`, where the kernel kills all processes together. Kubernetes sets that option under cgroup v2,
 //! unless the kubelet has `singleProcessOOMKill`.

@@ -167,7 +167,6 @@ fn exceed_the_limits_of_scripts(store: &Store) {
         ("xpcall(error, function() while true do end end)", time),
         ("while true do redis.call('get', KEYS[1]) end", either),
         ("string.find(('a'):rep(100), ('a*'):rep(100) .. 'b')", time),
-        ("string.find(('a'):rep(1e6), ('a?'):rep(1e6))", either),
         ("local s = 'x' while true do s = s .. s end", either),
         (&format!("{allocate} allocate()"), memory),
         ("local t = {} while true do t = {t, t} end", either),
@@ -240,6 +239,7 @@ fn reach_beyond_the_sandbox(store: &Store) {
     let refused = [
         ("local function f() return 1 + f() end f()", "stack"),
         ("local function f() string.gsub('a', 'a', f) end f()", "stack"),
+        ("string.find(('a'):rep(1e6), ('a?'):rep(1e6))", "pattern too complex"),
         ("local t = {} t[1] = t return cjson.encode(t)", "nesting"),
         ("return cjson.decode(('['):rep(1e5))", "too many nested"),
         (r"cmsgpack.unpack(('\145'):rep(1e5))", "too many nested"),
