@@ -1,9 +1,10 @@
-//! Compiles Lua 5.1 from the sources in the crate `lua-src`, with the changes in `edits.rs`.
+//! Compiles Lua 5.1 from the sources in the crate `lua-src`, with the changes in `fixes.rs` and `seals.rs`.
 
-mod edits;
+mod edit;
+mod fixes;
+mod seals;
 mod sources;
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::PathBuf;
 use std::{env, fs};
@@ -11,25 +12,11 @@ use std::{env, fs};
 // A dependency only so that Cargo fetches it.
 use lua_src as _;
 
-use edits::{EDITS, Edit};
-
-/// Applies an edit, unless the sources differ from those that it was written for.
-fn apply(edit: &Edit, files: &mut BTreeMap<String, String>) -> Result<(), String> {
-    let Edit { file, old, new } = edit;
-    let text = files.get_mut(*file).ok_or_else(|| format!("Lua has no file {file}; update edits.rs"))?;
-    let count = text.matches(old).count();
-    if count != 1 {
-        return Err(format!("Lua's {file} contains {old:?} {count} times instead of once; update edits.rs"));
-    }
-    *text = text.replace(old, &new.replace("$0", old));
-    Ok(())
-}
-
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build");
     let out_dir = PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR is not set; build with Cargo")?);
     let mut files = sources::read(&out_dir)?;
-    EDITS.iter().try_for_each(|edit| apply(edit, &mut files))?;
+    fixes::EDITS.iter().chain(seals::EDITS).try_for_each(|edit| edit.apply(&mut files))?;
 
     let mut build = cc::Build::new();
     for (name, text) in files {

@@ -1,50 +1,31 @@
 //! Runs the bodies of function libraries, and finds the functions that they register.
 //!
-//! A call may be repeated or aborted, and may run in any process, so it must leave no trace in its library's variables.
-//! Each call therefore sees the state that the body leaves. Running the body again ensures that, but takes time for each
-//! function of the library. So a library that is [proven constant](constancy) keeps one *instance* for all calls.
+//! Redis keeps a library's variables from one call to the next. Here a call may be repeated or aborted, and may run in any
+//! process of any daemon, so no copy of the variables would be the right one. A body therefore runs once in each
+//! interpreter, and all that it has created is then sealed (daemon/script/build/seals.rs). A call that tries to change
+//! any of that is aborted, since it would otherwise compute something else than on Redis.
 
-mod bytecode;
-mod constancy;
-mod flow;
-mod state;
-#[cfg(test)]
-mod tests;
-
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::collections::BTreeMap;
 
 use haystack_commands::functions::{self, Flags, Header};
 use haystack_commands::limits::REGISTRY_BYTES_MAX;
 use haystack_commands::protocol::Reply;
 use haystack_commands::script::Hash;
 use mlua::chunk::ChunkMode;
-use mlua::{Error, Function, HookTriggers, Lua, LuaString, RegistryKey, Result, Table, Value, VmState};
+use mlua::{Error, Function, Lua, LuaString, RegistryKey, Result, Table, Value};
 
 use crate::memory::OUT_OF_MEMORY;
 use crate::values::Budget;
-use constancy::Body;
 
 /// A result whose inner error is the reply for an invalid library.
 type Checked<T> = Result<std::result::Result<T, Reply>>;
 
 /// The libraries in one Lua state.
 pub(crate) struct Libraries {
-    /// The function of `libraries.lua` that runs a body for the first time.
+    /// The function of `libraries.lua` that runs a body.
     open: Function,
-    /// The only function in reach of a body whose result has a state of its own: `string.gmatch`.
-    gmatch: Function,
     /// The tables that `open` has returned.
     opened: BTreeMap<Hash, RegistryKey>,
-}
-
-/// What a body has called.
-#[derive(Default)]
-struct Calls {
-    /// The first lines of the Lua functions.
-    lines: BTreeSet<usize>,
-    has_made_iterator: bool,
 }
 
 /// Whether all of a list's values are the names of flags.
@@ -85,9 +66,8 @@ fn compile(lua: &Lua, code: &[u8]) -> Checked<Function> {
 }
 
 impl Libraries {
-    pub(crate) fn new(lua: &Lua, open: Function) -> Result<Self> {
-        let gmatch = lua.globals().get::<Table>("string")?.get("gmatch")?;
-        Ok(Self { open, gmatch, opened: BTreeMap::new() })
+    pub(crate) const fn new(open: Function) -> Self {
+        Self { open, opened: BTreeMap::new() }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -110,55 +90,17 @@ impl Libraries {
     }
 
     fn load(&self, lua: &Lua, code: &[u8]) -> Checked<Table> {
-        let original = match compile(lua, code)? {
-            Ok(original) => original,
+        let body = match compile(lua, code)? {
+            Ok(body) => body,
             Err(error) => return Ok(Err(error)),
         };
-        let dump = original.dump(false);
-        // The added statement may exceed Lua's limit on registers.
-        let extended = match Body::parse(&dump) {
-            Some(body) => compile(lua, &[code, &body.last_statement()].concat())?.ok().zip(Some(body)),
-            None => None,
-        };
-        let calls = self.watch_calls(lua)?;
-        let opened = self.open.call::<(Value, Value)>(extended.as_ref().map_or(&original, |it| &it.0));
-        lua.remove_hook();
-        let (library, result) = match opened? {
-            (Value::Table(library), result) => (library, result),
-            (_, Value::String(text)) if text == OUT_OF_MEMORY => {
-                return Err(Error::MemoryError(String::new()));
-            }
+        match self.open.call::<(Value, Value)>(body)? {
+            (Value::Table(library), _) => Ok(Ok(library)),
+            (_, Value::String(text)) if text == OUT_OF_MEMORY => Err(Error::MemoryError(String::new())),
             (_, problem) => {
                 let text = problem.to_string()?;
-                return Ok(Err(Reply::error(format!("ERR Error registering functions: {text:.4096}"))));
+                Ok(Err(Reply::error(format!("ERR Error registering functions: {text:.4096}"))))
             }
-        };
-        let Calls { lines, has_made_iterator } = calls.take();
-        let is_constant = match (extended, result) {
-            (Some((_, body)), Value::Table(values)) if !has_made_iterator => {
-                body.is_constant(&values, &lines)?
-            }
-            _ => false,
-        };
-        library.raw_set("is_constant", is_constant)?;
-        library.raw_set("body", original)?;
-        Ok(Ok(library))
-    }
-
-    /// Records all calls until the hook is removed.
-    fn watch_calls(&self, lua: &Lua) -> Result<Rc<RefCell<Calls>>> {
-        let calls = Rc::new(RefCell::new(Calls::default()));
-        let seen = Rc::clone(&calls);
-        let gmatch = self.gmatch.to_pointer().addr();
-        lua.set_hook(HookTriggers::ON_CALLS, move |_, call| {
-            let mut seen = seen.borrow_mut();
-            seen.has_made_iterator |= call.function().to_pointer().addr() == gmatch;
-            let source = call.source();
-            if source.source.as_deref() == Some("@user_function") {
-                seen.lines.extend(source.line_defined);
-            }
-            Ok(VmState::Continue)
-        })?;
-        Ok(calls)
+        }
     }
 }

@@ -27,6 +27,8 @@ use crate::{bit, json, library, memory, msgpack, structs};
 const RETAINED_BYTES_MAX: usize = 4 << 20;
 /// The most compiled scripts and libraries to keep.
 const COMPILED_MAX: usize = 4096;
+/// The end of the error that Lua raises for a sealed object of a library (daemon/script/build/seals.rs).
+const LIBRARY_CHANGE: &str = "attempt to change a library's top-level variable or table";
 /// What scripts have in Redis but not here. A script may test for these, but is aborted if it fails for lack of one.
 const MISSING_GLOBALS: &[&str] = &["coroutine", "gcinfo", "load", "loadstring"];
 const MISSING_FUNCTIONS: &[&str] =
@@ -133,6 +135,12 @@ fn fatal(problem: &Value, limits: &Limits) -> Option<LimitError> {
         // Native functions return the errors that scripts may catch, and raise only the others.
         Value::Error(error) => Some(explain(error, limits)),
         Value::String(text) if *text == memory::OUT_OF_MEMORY => Some(out_of_memory(limits)),
+        Value::String(text) if text.as_bytes().ends_with(LIBRARY_CHANGE.as_bytes()) => {
+            Some(Limit::Unsupported.abort(format_args!(
+                "{:.256}; stormy-haystack does not keep such changes, so use a key or a variable inside the function",
+                text.to_string_lossy()
+            )))
+        }
         _ => None,
     }
 }
@@ -198,7 +206,7 @@ impl Interpreter {
         native.set("libraries", libraries.into_function()?)?;
         let (script_runner, function_runner, open_library) =
             lua.load(include_str!("prelude.lua")).set_name("=prelude").call(native)?;
-        let libraries = Libraries::new(&lua, open_library)?;
+        let libraries = Libraries::new(open_library);
         Ok(Self { lua, supplier, script_runner, function_runner, libraries, compiled: BTreeMap::new() })
     }
 

@@ -3,7 +3,7 @@
 //! # Contract
 //!
 //! An [`Interpreter`] evaluates a script on a private copy of its keys. Lua cannot be interrupted within a pattern
-//! match, and its C code may have further faults than those that `build/edits.rs` repairs. The daemon therefore runs the
+//! match, and its C code may have further faults than those that `build/fixes.rs` repairs. The daemon therefore runs the
 //! interpreter in child processes, sandboxed by [`serve`].
 //!
 //! # Invariants

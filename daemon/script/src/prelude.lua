@@ -2,34 +2,27 @@
 local native = ...
 local call, rawset, setfenv, xpcall = native.call, rawset, setfenv, xpcall
 
--- A userdata, since rawset and the table library write to a table whatever its metatable says.
-local function refuse_write()
-  error("Attempt to modify a readonly table", 2)
+-- Makes a table read-only. The optional function gets the lookups of keys that the table lacks.
+local function frozen(library, look_up)
+  seal(setmetatable(library, { __index = look_up, __metatable = false }))
+  return library
 end
 
-local function frozen(library)
-  local proxy = newproxy(true)
-  local meta = getmetatable(proxy)
-  meta.__index, meta.__newindex, meta.__metatable = library, refuse_write, false
-  return proxy
-end
-
-getmetatable("").__metatable = false
+frozen(getmetatable(""))
 rawset(string, "dump", nil)
 
 -- Seeding takes longer than a short script, so it waits until a script looks up one of the generator's functions.
 local generator, pending_seed = { random = math.random, randomseed = math.randomseed }, nil
 rawset(math, "random", nil)
 rawset(math, "randomseed", nil)
-setmetatable(math, {
-  __index = function(_, name)
-    if generator[name] and pending_seed then
-      generator.randomseed(pending_seed)
-      pending_seed = nil
-    end
-    return generator[name]
-  end,
-})
+
+local function look_up_generator(_, name)
+  if generator[name] and pending_seed then
+    generator.randomseed(pending_seed)
+    pending_seed = nil
+  end
+  return generator[name]
+end
 
 -- Level 3 is the script's line, because the tail call below counts as a level.
 local function raise_problem(problem, ...)
@@ -157,7 +150,7 @@ local globals = {
   _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next,
   pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
   tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
-  math = frozen(math), redis = frozen(redis), string = frozen(string), table = frozen(table),
+  math = frozen(math, look_up_generator), redis = frozen(redis), string = frozen(string), table = frozen(table),
   bit = library_of(native.bit), cjson = frozen(json_library()),
   cmsgpack = library_of(native.cmsgpack), struct = library_of(native.struct),
 }
@@ -180,19 +173,29 @@ function globals.collectgarbage(option)
   return collectgarbage(option == "count" and "count" or "collect")
 end
 
+local open_library, function_environment = native.libraries({
+  are_flags = native.are_flags, frozen = frozen, globals = globals, redis = redis,
+})
+
+local function refuse_write()
+  error("Attempt to modify a readonly table", 2)
+end
+
 local environment_meta = { __index = globals, __newindex = refuse_write, __metatable = false }
 
--- The scripts have one instance, and so has each library. Code can add to its instance's table of globals only through _G.
--- An instance is therefore reused until its code has looked up _G.
-local script_instance, running = { has_own_globals = true }, nil
+-- A script can add to its table of globals only through _G. The table is therefore reused until a script has looked up _G.
+local script_environment, is_environment_spent = nil, true
+local is_function = false
 
 setmetatable(globals, {
   __index = function(_, name)
-    if name == "_G" then
-      running.has_own_globals = true
-      return rawset(running.environment, "_G", running.environment)
+    if name ~= "_G" then
+      error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+    elseif is_function then
+      return function_environment
     end
-    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+    is_environment_spent = true
+    return rawset(script_environment, "_G", script_environment)
   end,
 })
 
@@ -218,34 +221,29 @@ end
 
 -- Runs a compiled script. Returns true and its result, or false and its error.
 local function run_script(script, keys, arguments, seed)
-  if script_instance.has_own_globals then
-    script_instance = { environment = setmetatable({}, environment_meta) }
+  if is_environment_spent then
+    script_environment = setmetatable({}, environment_meta)
+    is_environment_spent = false
   end
-  local environment = script_instance.environment
   -- The previous script may have set these to nil, after which an assignment would be refused.
-  rawset(environment, "KEYS", keys or {})
-  rawset(environment, "ARGV", arguments or {})
-  running, is_interrupted, pending_seed = script_instance, false, seed
-  return xpcall(setfenv(script, environment), describe)
+  rawset(script_environment, "KEYS", keys or {})
+  rawset(script_environment, "ARGV", arguments or {})
+  is_function, is_interrupted, pending_seed = false, false, seed
+  return xpcall(setfenv(script, script_environment), describe)
 end
-
-local open_library, prepare = native.libraries({
-  are_flags = native.are_flags, frozen = frozen, globals = globals, redis = redis, refuse_write = refuse_write,
-})
 
 -- The arguments of call_function, since xpcall passes none.
 local called_library, called_name, called_keys, called_arguments
 
 local function call_function()
-  local callback
-  running, callback = prepare(called_library, called_name)
+  local callback = called_library.callbacks[called_name] or error({ err = "ERR Function not found" })
   return callback(called_keys, called_arguments)
 end
 
 -- Runs a function of an opened library, with the same results as a script.
 local function run_function(library, name, keys, arguments, seed)
   called_library, called_name, called_keys, called_arguments = library, name, keys or {}, arguments or {}
-  is_interrupted, pending_seed = false, seed
+  is_function, is_interrupted, pending_seed = true, false, seed
   return xpcall(call_function, describe)
 end
 

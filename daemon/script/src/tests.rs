@@ -1,6 +1,7 @@
 //! Tests of whole scripts and functions.
 
 mod advisories;
+mod libraries;
 
 use std::rc::Rc;
 
@@ -30,6 +31,10 @@ fn run(interpreter: &mut Interpreter, source: &str, action: Action) -> Result<St
         scope: Scope::new(context, "default", &Grant::unrestricted()),
     };
     Ok(String::from_utf8(interpreter.run(call)?.reply?.into()).unwrap())
+}
+
+fn call(interpreter: &mut Interpreter, library: &str, function: &'static str) -> Result<String, LimitError> {
+    run(interpreter, library, Action::CallFunction(function.into()))
 }
 
 /// The reply of a script in a new interpreter.

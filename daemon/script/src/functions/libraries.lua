@@ -2,8 +2,8 @@
 local sandbox = ...
 local redis, are_flags = sandbox.redis, sandbox.are_flags
 
--- While a body runs for the first time, the list of its functions. While it runs again, the name of the wanted function.
-local registered, wanted, found
+-- While a body runs, the list of its functions.
+local registered
 
 local function refuse(problem)
   error({ err = "ERR " .. problem }, 0)
@@ -68,76 +68,52 @@ local function entry_of(...)
 end
 
 local function register_function(...)
-  if registered then
-    registered[#registered + 1] = entry_of(...)
-  elseif not wanted then
+  if not registered then
     refuse("server.register_function can only be called on FUNCTION LOAD command")
-  elseif not found then
-    -- The first run has checked the arguments, so their usual forms need no entry.
-    local name, callback = ...
-    if not callback then
-      name, callback = name.function_name, name.callback
-    end
-    if type(name) ~= "string" or not callback then
-      local entry = entry_of(...)
-      name, callback = entry.function_name, entry.callback
-    end
-    found = name == wanted and callback
   end
+  registered[#registered + 1] = entry_of(...)
 end
 
-local only_these = {
-  __index = function(_, name)
-    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-  end,
-}
+local function refuse_name(_, name)
+  error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+end
+
 local api = { register_function = register_function }
 for name in ("log LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING REDIS_VERSION REDIS_VERSION_NUM"):gmatch("%S+") do
   api[name] = redis[name]
 end
-api = sandbox.frozen(setmetatable(api, only_these))
-local body_globals = setmetatable({ redis = api, server = api }, only_these)
+sandbox.frozen(api, refuse_name)
+local body_globals = setmetatable({ redis = api, server = api }, { __index = refuse_name })
 
--- The functions of a library inherit the body's table of globals, but see those of scripts through it.
-local environment_meta = { __newindex = sandbox.refuse_write, __metatable = false }
-
--- Returns an instance, and the body that fills it.
-local function begin_body(body)
-  local instance = { environment = setmetatable({}, environment_meta) }
-  environment_meta.__index = body_globals
-  return instance, setfenv(body, instance.environment)
-end
+-- The table of globals of all libraries, which stays empty. Functions inherit it from their body, but see the globals of
+-- scripts through it.
+local environment_meta = { __index = sandbox.globals, __metatable = false }
+local environment = setmetatable({}, environment_meta)
+seal(environment)
 
 local function explain(problem)
   return type(problem) == "table" and problem.err or "ERR " .. tostring(problem)
 end
 
--- Runs a body for the first time. Returns the library and the body's result, or nil and an error.
+-- Runs a body, and seals what it has created. Returns the library, or nil and an error.
 local function open(body)
   local library = { registered = {}, callbacks = {} }
+  local start = {}
+  setfenv(body, environment)
+  -- Nothing outside the xpcall can fail before these two are restored.
   registered = library.registered
-  library.instance, body = begin_body(body)
-  local succeeded, result = xpcall(body, explain)
+  environment_meta.__index = body_globals
+  local succeeded, problem = xpcall(body, explain)
   registered = nil
+  environment_meta.__index = sandbox.globals
+  if not succeeded then
+    return nil, problem
+  end
+  seal_newer(start)
   for _, entry in ipairs(library.registered) do
     library.callbacks[entry.function_name] = entry.callback
   end
-  return succeeded and library or nil, result
+  return library
 end
 
--- Returns an instance of a library that no call has changed, and one of its functions.
-local function prepare(library, name)
-  local instance, callback = library.instance, library.callbacks[name]
-  if instance.has_own_globals or not library.is_constant then
-    local body
-    instance, body = begin_body(library.body)
-    registered, wanted, found = nil, name, nil
-    body()
-    callback = found
-  end
-  -- An aborted body may have left any of these behind.
-  environment_meta.__index, registered, wanted, found = sandbox.globals, nil, nil, nil
-  return instance, callback or refuse("Function not found")
-end
-
-return open, prepare
+return open, environment

@@ -1,4 +1,4 @@
-//! The faults that Redis and Valkey have fixed in their Lua (daemon/script/build/edits.rs).
+//! The faults that Redis and Valkey have fixed in their Lua (daemon/script/build/fixes.rs).
 
 use mlua::Lua;
 

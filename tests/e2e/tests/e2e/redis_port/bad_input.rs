@@ -255,12 +255,12 @@ fn reach_beyond_the_sandbox(store: &Store) {
         ("string.upper = nil", "readonly"),
         ("redis.call = nil", "readonly"),
         ("leak = 1", "readonly"),
-        ("getmetatable('').__index.upper = nil", "index"),
+        ("getmetatable('').__index.upper = nil", "readonly"),
         ("getmetatable(_G).__index.tostring = nil", "index"),
         ("setmetatable(_G, nil)", "protected"),
-        ("setmetatable(string, {})", "setmetatable"),
-        ("rawset(string, 'upper', 1)", "rawset"),
-        ("table.insert(math, 1)", "insert"),
+        ("setmetatable(string, {})", "protected"),
+        ("rawset(string, 'upper', 1)", "readonly"),
+        ("table.insert(math, 1)", "readonly"),
     ];
     let absent = "os io require dofile loadfile load loadstring debug package getfenv setfenv newproxy leak";
     let probe = "return {('a'):upper(), string.upper('b'), tostring(redis.call('echo', 1)), math[1] == nil}";

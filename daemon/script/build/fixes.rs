@@ -1,4 +1,4 @@
-//! The changes to Lua 5.1.5, which its authors no longer maintain. Redis and Valkey repair the same faults in their copies.
+//! Repairs Lua 5.1.5, which its authors no longer maintain. Redis and Valkey repair the same faults in their copies.
 //!
 //! Their other advisories need no change here:
 //!
@@ -13,13 +13,7 @@
 //! | CVE-2025-67733, line breaks in errors | The encoder of replies replaces them |
 //! | CVE-2021-32672, CVE-2026-23631, CVE-2026-125939, CVE-2026-125941, CVE-2026-125943, CVE-2026-125947 | There is no debugger and no FUNCTION RESTORE, and nothing else uses a state while its script runs |
 
-/// Replaces a text that must occur exactly once in a file.
-pub(crate) struct Edit {
-    pub(crate) file: &'static str,
-    pub(crate) old: &'static str,
-    /// `$0` stands for the old text.
-    pub(crate) new: &'static str,
-}
+use crate::edit::Edit;
 
 pub(crate) const EDITS: &[Edit] = &[
     // CVE-2025-46817: the length of a range and the offset of an index overflow, and the compiler assumes that they do not.
