@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_commands::functions::{Flags, encode_functions};
@@ -18,6 +19,7 @@ use haystack_commands::protocol::{Limit, LimitError, Protocol, Reply, echoed};
 use haystack_commands::script::{Action, Call, Hash, Outcome, Scope, Supplier};
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, LuaString, RegistryKey, Result, StdLib, Value, Variadic};
+use nix::time::ClockId;
 
 use crate::functions::{self, Libraries};
 use crate::values::{self, Budget};
@@ -29,10 +31,6 @@ const RETAINED_BYTES_MAX: usize = 4 << 20;
 const COMPILED_MAX: usize = 4096;
 /// The end of the error that Lua raises for a sealed object of a library (daemon/script/build/seals.rs).
 const LIBRARY_CHANGE: &str = "attempt to change a library's top-level variable or table";
-/// What scripts have in Redis but not here. A script may test for these, but is aborted if it fails for lack of one.
-const MISSING_GLOBALS: &[&str] = &["coroutine", "gcinfo", "load", "loadstring"];
-const MISSING_FUNCTIONS: &[&str] =
-    &["acl_check_cmd", "breakpoint", "debug", "decode_invalid_numbers", "dump", "new"];
 
 /// The state of the running script, which `redis.call` uses.
 struct Running {
@@ -145,16 +143,13 @@ fn fatal(problem: &Value, limits: &Limits) -> Option<LimitError> {
     }
 }
 
-/// The name of Redis's Lua environment that an error reports as missing.
-fn missing_name(error: &str) -> Option<&'static str> {
-    let global = MISSING_GLOBALS.iter().find(|name| error.ends_with(&format!("global variable '{name}'")));
-    global
-        .or_else(|| {
-            MISSING_FUNCTIONS
-                .iter()
-                .find(|name| error.ends_with(&format!("call field '{name}' (a nil value)")))
-        })
-        .copied()
+/// The reason to abort a script that has looked up a name that only Redis has, if its error is about a missing value.
+fn unsupported(problem: &Value, missing_name: &str) -> Option<LimitError> {
+    let text = problem.as_string()?.to_string_lossy();
+    (text.contains("a nil value") || text.contains("nonexistent global variable")).then(|| {
+        Limit::Unsupported
+            .abort(format!("stormy-haystack does not support `{missing_name}` in Lua ({text:.256})"))
+    })
 }
 
 /// Whether an error reports a command of a later Redis or of a module. A script may test for one with `pcall`.
@@ -195,12 +190,20 @@ impl Interpreter {
             Ok(())
         };
         native.set("set_protocol", lua.create_function(set_protocol)?)?;
-        let aborts = |lua: &Lua, problem: Value| {
+        let aborts = |lua: &Lua, (problem, missing_name): (Value, Option<String>)| {
             let Running { abort, scope, .. } = &mut *running(lua)?;
-            *abort = abort.take().or_else(|| fatal(&problem, scope.limits()));
+            *abort = abort
+                .take()
+                .or_else(|| fatal(&problem, scope.limits()))
+                .or_else(|| unsupported(&problem, &missing_name?));
             Ok(abort.is_some())
         };
         native.set("aborts", lua.create_function(aborts)?)?;
+        let clock = |_: &Lua, ()| {
+            let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_err(Error::external)?;
+            Ok(Duration::from(time).as_secs_f64())
+        };
+        native.set("clock", lua.create_function(clock)?)?;
         native.set("are_flags", lua.create_function(functions::are_flags)?)?;
         let libraries = lua.load(include_str!("functions/libraries.lua")).set_name("=prelude");
         native.set("libraries", libraries.into_function()?)?;
@@ -270,10 +273,6 @@ impl Interpreter {
             (false, Value::Table(error)) => {
                 let text = error.raw_get::<LuaString>(1)?.to_string_lossy();
                 let line = error.raw_get::<String>(2)?;
-                if let Some(name) = missing_name(&text) {
-                    let reason = format!("stormy-haystack does not support `{name}` in Lua ({text:.256})");
-                    return Err(Error::external(Limit::Unsupported.abort(reason)));
-                }
                 if is_missing_command(&text) {
                     let text = format!("{text:.512}. The whole transaction or script had no effect");
                     return Err(Error::external(Limit::Unsupported.error::<LimitError>(text)));

@@ -2,9 +2,22 @@
 local native = ...
 local call, rawset, setfenv, xpcall = native.call, rawset, setfenv, xpcall
 
+-- What scripts have in Redis but not here.
+local MISSING_GLOBALS = { coroutine = true, getfenv = true, load = true, loadstring = true, newproxy = true, setfenv = true }
+local MISSING_FUNCTIONS = {
+  acl_check_cmd = true, breakpoint = true, debug = true, decode_array_with_array_mt = true, dump = true,
+}
+
+-- The last of those that the script has looked up. It may test for a function, but an error for lack of one aborts it.
+local missing_name
+
+local function note_lookup(_, name)
+  missing_name = MISSING_FUNCTIONS[name] and name or missing_name
+end
+
 -- Makes a table read-only. The optional function gets the lookups of keys that the table lacks.
 local function frozen(library, look_up)
-  seal(setmetatable(library, { __index = look_up, __metatable = false }))
+  seal(setmetatable(library, { __index = look_up or note_lookup, __metatable = false }))
   return library
 end
 
@@ -54,7 +67,7 @@ local function json_library(settings)
   function library.new()
     return json_library(native.new_json_settings())
   end
-  return library
+  return setmetatable(library, { __index = note_lookup })
 end
 
 local redis = {
@@ -126,7 +139,7 @@ function redis.set_repl() end
 function redis.log() end
 
 local function note_error(problem)
-  is_interrupted = is_interrupted or native.aborts(problem)
+  is_interrupted = is_interrupted or native.aborts(problem, missing_name)
 end
 
 local function unless_interrupted(succeeded, ...)
@@ -149,10 +162,10 @@ end
 local globals = {
   _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next,
   pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
-  tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
+  gcinfo = gcinfo, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
   math = frozen(math, look_up_generator), redis = frozen(redis), string = frozen(string), table = frozen(table),
   bit = library_of(native.bit), cjson = frozen(json_library()),
-  cmsgpack = library_of(native.cmsgpack), struct = library_of(native.struct),
+  cmsgpack = library_of(native.cmsgpack), struct = library_of(native.struct), os = frozen({ clock = native.clock }),
 }
 globals.server = globals.redis
 
@@ -190,6 +203,7 @@ local is_function = false
 setmetatable(globals, {
   __index = function(_, name)
     if name ~= "_G" then
+      missing_name = MISSING_GLOBALS[name] and name or missing_name
       error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     elseif is_function then
       return function_environment
@@ -219,6 +233,14 @@ local function describe(problem)
   return { text, "?" }
 end
 
+-- Forgets what the previous script or function has done.
+local function begin(runs_function, seed)
+  is_function = runs_function
+  is_interrupted = false
+  missing_name = nil
+  pending_seed = seed
+end
+
 -- Runs a compiled script. Returns true and its result, or false and its error.
 local function run_script(script, keys, arguments, seed)
   if is_environment_spent then
@@ -228,7 +250,7 @@ local function run_script(script, keys, arguments, seed)
   -- The previous script may have set these to nil, after which an assignment would be refused.
   rawset(script_environment, "KEYS", keys or {})
   rawset(script_environment, "ARGV", arguments or {})
-  is_function, is_interrupted, pending_seed = false, false, seed
+  begin(false, seed)
   return xpcall(setfenv(script, script_environment), describe)
 end
 
@@ -243,7 +265,7 @@ end
 -- Runs a function of an opened library, with the same results as a script.
 local function run_function(library, name, keys, arguments, seed)
   called_library, called_name, called_keys, called_arguments = library, name, keys or {}, arguments or {}
-  is_function, is_interrupted, pending_seed = true, false, seed
+  begin(true, seed)
   return xpcall(call_function, describe)
 end
 

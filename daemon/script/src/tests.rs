@@ -2,6 +2,7 @@
 
 mod advisories;
 mod libraries;
+mod missing;
 
 use std::rc::Rc;
 

@@ -248,6 +248,7 @@ fn reach_beyond_the_sandbox(store: &Store) {
         ("local t = {('x'):rep(1e5)} t[2], t[3] = t, t cmsgpack.pack(t)", "longer than"),
         ("struct.unpack(('c'):rep(1e4), ('x'):rep(1e4))", "too many results"),
         ("cjson.decode_max_depth(1e9) cjson.decode(('['):rep(1e5))", "too many nested"),
+        ("os.execute('true')", "a nil value"),
         ("bit.band = nil", "readonly"),
         ("\x1bLuaQ\0\x01\x04\x08\x04\x08\0", "compiling"),
         ("return string.dump(function() end)", "dump"),
@@ -262,7 +263,7 @@ fn reach_beyond_the_sandbox(store: &Store) {
         ("rawset(string, 'upper', 1)", "readonly"),
         ("table.insert(math, 1)", "readonly"),
     ];
-    let absent = "os io require dofile loadfile load loadstring debug package getfenv setfenv newproxy leak";
+    let absent = "io require dofile loadfile load loadstring debug package getfenv setfenv newproxy leak";
     let probe = "return {('a'):upper(), string.upper('b'), tostring(redis.call('echo', 1)), math[1] == nil}";
     let mut redis = store.raw(0);
     let mut eval = |script: &str| redis.ask(&["EVAL", script, "0"]);

@@ -42,6 +42,7 @@ const CODE: &[(&str, &str)] = &[
     ("script_memory", "cmsgpack.unpack(x(5000))"),
     ("script_memory", "struct.unpack(('b'):rep(5000), x(5000))"),
     ("script_memory", "cjson.decode_max_depth(2000) cjson.decode(('['):rep(1500))"),
+    ("unsupported", "loadstring('return 1')"),
 ];
 
 const CATCHERS: [&str; 4] = ["f()", "pcall(f)", "xpcall(f, function() return 0 end)", "pcall(pcall, f)"];
@@ -161,8 +162,6 @@ fn no_limit_leaves_a_partial_effect_at_any_position_of_a_transaction_or_script()
             let commands = trial.multi(at, script);
             trial.assert_refused(limit, &commands);
         }
-        let script = trial.script(at, "loadstring('return 1')", CATCHERS[0]);
-        trial.assert_refused("unsupported", &[script]);
     }
     trial.redis.ask(&["publish", "news", "whole"]);
     assert_eq!(subscriber.next().unwrap().items[2].body, "whole");
