@@ -258,6 +258,8 @@ pub struct Batch {
     sequences: Vec<(WriteBuffer, Vec<Call>)>,
     /// What `WAIT` and `WAITAOF` report.
     pub copies: Copies,
+    /// An allowance that the interpreter has even without a loan. It bounds what the process keeps between scripts.
+    pub standing: Allowance,
     bytes: usize,
     #[serde(skip)]
     allowance: Option<Allowance>,

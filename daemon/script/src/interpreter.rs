@@ -16,7 +16,7 @@ use bytes::Bytes;
 use haystack_commands::functions::{Flags, encode_functions};
 use haystack_commands::limits::Limits;
 use haystack_commands::protocol::{Limit, LimitError, Protocol, Reply, echoed};
-use haystack_commands::script::{Action, Call, Hash, Outcome, Scope, Supplier};
+use haystack_commands::script::{Action, Allowance, Call, Hash, Outcome, Scope, Supplier};
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, LuaString, RegistryKey, Result, StdLib, Value, Variadic};
 use nix::time::ClockId;
@@ -25,8 +25,6 @@ use crate::functions::{self, Libraries};
 use crate::values::{self, Budget};
 use crate::{bit, json, library, memory, msgpack, structs};
 
-/// Memory that earlier scripts may leave behind, as compiled code and as garbage.
-const RETAINED_BYTES_MAX: usize = 4 << 20;
 /// The most compiled scripts and libraries to keep.
 const COMPILED_MAX: usize = 4096;
 /// The end of the error that Lua raises for a sealed object of a library (daemon/script/build/seals.rs).
@@ -223,25 +221,45 @@ impl Interpreter {
         self.try_run(call).map_err(|error| explain(&error, &limits))
     }
 
-    /// Whether earlier scripts have left so much behind that the next script would not have its full memory.
-    pub(crate) fn needs_tidying(&self) -> bool {
-        self.lua.used_memory() > RETAINED_BYTES_MAX
+    /// Whether earlier scripts have left more compiled code and garbage behind than a process with this allowance may keep.
+    pub(crate) fn needs_tidying(&self, allowance: Allowance) -> bool {
+        self.lua.used_memory() > allowance.retained_heap_bytes()
             || self.compiled.len() + self.libraries.len() >= COMPILED_MAX
     }
 
-    /// Recreates the Lua state if it retains too much memory. Call it between scripts, outside their time limits.
+    /// Frees what earlier scripts have left behind, if that is too much. Call it between scripts, outside their time limits.
     ///
-    /// # Errors
-    /// As for [`Self::new`].
-    pub fn tidy(&mut self) -> std::result::Result<(), LimitError> {
-        if self.needs_tidying() {
+    /// Compiled code stays if it leaves half of the room for new garbage, so that tidying remains rare. Otherwise the Lua
+    /// state is recreated.
+    pub(crate) fn tidy(&mut self, allowance: Allowance) -> std::result::Result<(), LimitError> {
+        if self.needs_tidying(allowance)
+            && (!self.shrinks_to(allowance.retained_heap_bytes() / 2) || self.needs_tidying(allowance))
+        {
             *self = Self::new(Rc::clone(&self.supplier))?;
         }
         Ok(())
     }
 
+    /// Collects garbage until the heap has at most this size, and returns whether that succeeded.
+    ///
+    /// A cycle only halves Lua's stack, its table of strings and its buffer for concatenations. Further cycles can therefore
+    /// free as much as the last one, but no more.
+    fn shrinks_to(&self, bytes: usize) -> bool {
+        let mut freeable = usize::MAX;
+        while let before = self.lua.used_memory()
+            && before > bytes
+        {
+            if before - bytes > freeable || self.lua.gc_collect().is_err() {
+                return false;
+            }
+            freeable = before.saturating_sub(self.lua.used_memory());
+        }
+        true
+    }
+
     fn try_run(&mut self, call: Call) -> Result<Outcome> {
-        self.lua.set_memory_limit(call.memory_limit() + RETAINED_BYTES_MAX)?;
+        // What earlier scripts have left behind does not count.
+        self.lua.set_memory_limit(self.lua.used_memory() + call.memory_limit())?;
         let keys = values::strings(&self.lua, call.key_names())?;
         let Call { source, hash, action, arguments, protocol, mut scope, .. } = call;
         let code = match self.prepare(&action, hash, source, &mut scope)? {

@@ -247,11 +247,14 @@ local function run_script(script, keys, arguments, seed)
     script_environment = setmetatable({}, environment_meta)
     is_environment_spent = false
   end
-  -- The previous script may have set these to nil, after which an assignment would be refused.
   rawset(script_environment, "KEYS", keys or {})
   rawset(script_environment, "ARGV", arguments or {})
   begin(false, seed)
-  return xpcall(setfenv(script, script_environment), describe)
+  local succeeded, result = xpcall(setfenv(script, script_environment), describe)
+  -- The arguments may be large, and would keep the collector from making room.
+  rawset(script_environment, "KEYS", nil)
+  rawset(script_environment, "ARGV", nil)
+  return succeeded, result
 end
 
 -- The arguments of call_function, since xpcall passes none.
@@ -266,7 +269,9 @@ end
 local function run_function(library, name, keys, arguments, seed)
   called_library, called_name, called_keys, called_arguments = library, name, keys or {}, arguments or {}
   begin(true, seed)
-  return xpcall(call_function, describe)
+  local succeeded, result = xpcall(call_function, describe)
+  called_keys, called_arguments = nil, nil
+  return succeeded, result
 end
 
 return run_script, run_function, open_library

@@ -3,13 +3,14 @@
 mod advisories;
 mod libraries;
 mod missing;
+mod retention;
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use haystack_commands::context::Context;
 use haystack_commands::protocol::{LimitError, Protocol};
-use haystack_commands::script::{Action, Call, Hash, Scope, Supply};
+use haystack_commands::script::{Action, Allowance, Call, Hash, Scope, Supply};
 use haystack_wire::grant::Grant;
 
 use crate::Interpreter;

@@ -122,6 +122,7 @@ fn run_batch(
     let started = Instant::now();
     let cpu_before = cpu_time();
     let mut armed_limit = None;
+    let standing = batch.standing;
     // The elapsed time needs no system call, but it includes suspensions and waits for a processor.
     let is_late = || {
         started.elapsed() > BATCH_TIME_MAX
@@ -131,11 +132,11 @@ fn run_batch(
         // A bulk batch holds one transaction. Sending its keys again would take longer than preparing each script.
         if call.scope.limits().policy().runs_long_scripts
             && armed_limit.take().is_some()
-            && let Err(error) = interpreter.tidy()
+            && let Err(error) = interpreter.tidy(standing)
         {
             return Some(Err(error));
         }
-        if armed_limit.is_some() && (is_late() || interpreter.needs_tidying()) {
+        if armed_limit.is_some() && (is_late() || interpreter.needs_tidying(standing)) {
             return None;
         }
         // Scripts with the same limit share one timer, which also covers the time before the last of them starts.
@@ -179,13 +180,15 @@ pub fn serve() -> io::Result<()> {
     let mut sources = Sources::default();
     while let Some(mut batch) = next_batch()? {
         sources.restore(&mut batch);
+        let standing = batch.standing;
         let outcomes = match &mut interpreter {
             Ok(interpreter) => Ok(run_batch(interpreter, batch, &mut set_timer)),
             Err(reason) => Err(reason.clone()),
         };
         set_timer(Duration::ZERO)?;
         pipes.borrow_mut().send(&Report::Ended(outcomes))?;
-        interpreter = interpreter.and_then(|mut interpreter| interpreter.tidy().map(|()| interpreter));
+        interpreter =
+            interpreter.and_then(|mut interpreter| interpreter.tidy(standing).map(|()| interpreter));
     }
     // Dropping the timer would make a system call that the sandbox forbids.
     std::mem::forget(timer);

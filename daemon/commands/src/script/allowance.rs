@@ -22,15 +22,20 @@
 //! with `memory.oom.group`, where the kernel kills all processes together. Kubernetes sets that option under cgroup v2,
 //! unless the kubelet has `singleProcessOOMKill`.
 
+use serde::{Deserialize, Serialize};
+
 use crate::protocol::{Limit, LimitError};
 
 /// The writable memory that a new process has mapped but does not touch: the ends of its allocator's pages, and static data.
 const UNTOUCHED_BYTES: usize = 2 << 20;
 /// A frame may have one part in this many of an allowance.
 const FRAME_DIVISOR: usize = 4;
+/// What even the smallest interpreter may keep. A queue library's scripts take about half of the room for sources.
+const RETAINED_HEAP_BYTES_MIN: usize = 4 << 20;
+const RETAINED_SOURCE_BYTES_MIN: usize = 1 << 20;
 
 /// The bytes for an interpreter's whole process, and for the frame that the daemon sends to it or receives from it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Allowance(pub usize);
 
 impl Allowance {
@@ -47,6 +52,16 @@ impl Allowance {
     /// The most writable memory that the process may map.
     pub const fn process_bytes(self) -> usize {
         self.0 - self.frame_bytes() + UNTOUCHED_BYTES
+    }
+
+    /// The most compiled code and garbage that Lua's heap may hold between scripts.
+    pub fn retained_heap_bytes(self) -> usize {
+        (self.0 / 8 * 3).max(RETAINED_HEAP_BYTES_MIN)
+    }
+
+    /// The most source text that the process keeps between batches.
+    pub fn retained_source_bytes(self) -> usize {
+        (self.0 / 8).max(RETAINED_SOURCE_BYTES_MIN)
     }
 
     /// The least allowance with which it is worth running a script again that has exceeded this one.

@@ -250,6 +250,7 @@ impl Workers {
             self.slots[at].as_ref().map_or(standing, |worker| worker.process.allowance().max(standing));
         let mut loan = self.loan.take().filter(|loan| loan.allowance > held);
         let mut allowance = loan.as_ref().map_or(held, |loan| loan.allowance);
+        batch.standing = standing.min(self.allowances.standing());
         let none = Sources::default();
         let sources = self.slots[at].as_ref().map_or(&none, |worker| &worker.sources).omit_from(&mut batch);
         let admits = |len| {
