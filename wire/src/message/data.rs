@@ -124,7 +124,7 @@ impl Locked {
     /// A bit that no group ID has.
     const COLLECTION: u32 = 1 << 31;
 
-    /// Tells the primary partition that the key's empty value stands for a collection. The mark is a bit of the lock's
+    /// Tells the primary partition that the key's empty or absent value stands for a collection. The mark is a bit of the lock's
     /// group, because clients of earlier releases could not pass on a new field.
     #[must_use]
     pub const fn marked_as_collection(mut self) -> Self {
@@ -132,10 +132,18 @@ impl Locked {
         self
     }
 
-    /// Whether the key holds a collection, which is only known if the transaction needs the key's value. For an absent key,
-    /// whether it is a queue with [unacknowledged deliveries](crate::unacked).
-    pub const fn is_collection(&self) -> bool {
+    const fn is_marked(&self) -> bool {
         self.lock.group.0 & Self::COLLECTION != 0
+    }
+
+    /// Whether the key holds a collection, which is only known if the transaction needs the key's value.
+    pub const fn is_collection(&self) -> bool {
+        self.is_marked() && self.item.is_some()
+    }
+
+    /// Whether the key is a queue that has lost its last element, and has [unacknowledged deliveries](crate::unacked).
+    pub const fn is_emptied(&self) -> bool {
+        self.is_marked() && self.item.is_none()
     }
 
     /// The log entry that took the lock, for [`Update::lock`].

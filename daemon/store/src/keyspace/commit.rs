@@ -194,7 +194,7 @@ impl Keyspace {
         let deleted = ops.iter().filter(|op| matches!(op.action, Action::Delete)).map(|op| &op.key);
         deleted
             .filter(|key| changes.binary_search_by_key(key, |it| it.key).is_err())
-            .filter(|key| remotes.get(key).map_or_else(|| self.has_deliveries(key), Locked::is_collection))
+            .filter(|key| remotes.get(key).map_or_else(|| self.has_deliveries(key), Locked::is_emptied))
             .collect()
     }
 

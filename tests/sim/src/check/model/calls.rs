@@ -223,7 +223,7 @@ impl Model {
             ops.iter().filter(|op| op.action == Action::Delete).map(|op| &op.key).collect();
         for key in deleted.into_iter().filter(|key| !changed.contains(key)) {
             match locked(key) {
-                Some(locked) if locked.is_collection() => {
+                Some(locked) if locked.is_emptied() => {
                     updates.push(Update { key: key.clone(), lock: locked.taken_at(), change: Change::Delete })
                 }
                 Some(_) => {}
