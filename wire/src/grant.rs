@@ -63,6 +63,11 @@ impl Databases {
     /// Every database.
     pub const ALL: Self = Self(u16::MAX);
 
+    /// The set of one database.
+    pub const fn only(database: Database) -> Self {
+        Self(1 << database.number())
+    }
+
     /// Whether the set has this database.
     #[inline]
     pub const fn contains(self, database: Database) -> bool {

@@ -1,6 +1,6 @@
 //! Stored keys that are no user's keys of database 0, and how tools treat them.
 
-use crate::database::{DRAFT_PREFIX, LEVEL_4_PREFIXES, UNACKED_PREFIX};
+use crate::database::{DRAFT_PREFIX, Database, LEVEL_4_PREFIXES, UNACKED_PREFIX, reserved_prefix};
 
 /// The start of all internal keys.
 const START: &[u8] = b"{haystack.";
@@ -18,9 +18,18 @@ pub fn is_internal(key: &[u8]) -> bool {
     LEVEL_4_PREFIXES.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
 }
 
-/// Whether a listing of `prefix` shows `key`. Internal keys appear only for a prefix that begins with `{haystack.`.
+/// Whether a prefix selects users' keys in one of databases 1 to 15, and not the store's own keys there.
+pub fn is_within_database(prefix: &[u8]) -> bool {
+    let (database, name) = Database::split(prefix);
+    database != Database::default() && reserved_prefix(name).is_none()
+}
+
+/// Whether a listing of `prefix` shows `key`. Internal keys appear only for a prefix that begins with `{haystack.`, and a
+/// database's libraries and scripts not among its other keys.
 pub fn is_listed(prefix: &[u8], key: &[u8]) -> bool {
-    key.starts_with(prefix) && (prefix.starts_with(START) || !is_internal(key))
+    key.starts_with(prefix)
+        && (prefix.starts_with(START) || !is_internal(key))
+        && (!is_within_database(prefix) || Database::showing(key).is_some())
 }
 
 /// The key of the queue whose unacknowledged elements `key` holds, if it is a key of redelivery.
@@ -51,5 +60,7 @@ mod tests {
             assert!(!is_listed(b"", key) && !is_listed(b"{hay", key) && is_listed(START, key));
         }
         assert!(is_listed(b"", b"{haystack.mine}"));
+        let registry = b"{haystack.db01.fa}{haystack.db:functions}:";
+        assert!(!is_listed(b"{haystack.db01.fa}", registry) && is_listed(registry, registry));
     }
 }

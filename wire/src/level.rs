@@ -55,6 +55,9 @@ levels! {
         Reservations,
         /// The store [deletes or expires](crate::message::data::stamp_with) a queue's unacknowledged deliveries with the queue.
         LinkedDeliveries,
+        /// Function libraries and loaded scripts are stored with their database, and every change of libraries writes the
+        /// stamps by which a call proves that its code is current.
+        DatabaseCode,
     }
 }
 

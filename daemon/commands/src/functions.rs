@@ -1,51 +1,32 @@
 //! The libraries of Redis functions (docs/internals/redis.md#functions).
 //!
-//! A [`Registry`] holds the libraries of one owner, and is stored as one string under a reserved key. It is therefore
+//! A [`Registry`] is a set of libraries, and is stored as one string under a [reserved key](Owner). It is therefore
 //! replicated and copied like any other key, while flushes, eviction and listings pass over it.
 
 mod encoding;
 mod metadata;
+mod owners;
+pub mod previous;
 mod request;
+pub mod stamps;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_wire::grant::Grant;
 use haystack_wire::ids::Version;
 use haystack_wire::message::data::{Action, Condition, Expiry, Op, Test, Transaction};
 use indexmap::IndexMap;
 use rustc_hash::FxBuildHasher;
 
+use crate::digest::Hash;
 use crate::limits::REGISTRY_BYTES_MAX;
 use crate::protocol::{Limit, Reply, echoed};
-use crate::script::Hash;
 pub use encoding::{decode_functions, encode_functions};
 pub use metadata::{Flags, Header};
+pub use owners::{Owner, REGISTRY_PREFIX, is_registry};
 pub use request::{Filter, Request};
-
-/// The key of the shared registry, and the prefix of all others. Every release reserves it, and it sorts after the keys
-/// of the databases.
-pub const REGISTRY_PREFIX: &str = "{haystack.db:functions}";
-/// No gateway uses a copy of a registry for longer than this after the registry has changed.
-pub const LEASE: Duration = Duration::from_millis(500);
-/// The owner of the shared registry. No user has this name.
-pub const SHARED: &str = "";
-
-/// The owner of the registry that a user's `FUNCTION` commands act on.
-///
-/// A function runs with the grant of its caller, so a confined user must not write code that others call. Any other user
-/// who may write shares its libraries, as in Redis. It can already change all the data that they act on.
-pub fn owner<'a>(user: &'a str, grant: &Grant) -> &'a str {
-    if grant.is_confined() { user } else { SHARED }
-}
-
-/// The key that stores an owner's registry.
-pub fn registry_key(owner: &str) -> Bytes {
-    format!("{REGISTRY_PREFIX}{owner}").into()
-}
 
 /// What a library has registered under one name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,16 +93,13 @@ impl Library {
     }
 }
 
-/// The libraries of one owner. No two of their functions have the same name.
+/// The libraries of one [`Owner`]. No two of their functions have the same name.
 #[derive(Clone, Debug, Default)]
 pub struct Registry {
     /// Sorted by name.
     libraries: Vec<Library>,
     /// The indexes of each function's library and of the function in it, by the function's name in lowercase.
     index: IndexMap<Vec<u8>, (usize, usize), FxBuildHasher>,
-    /// Whether a gateway may still run code that a change has replaced. Whoever finds this set must wait for a
-    /// [`LEASE`] before reporting the registry's state as the result of a change, and may then clear it.
-    pub is_unsettled: bool,
 }
 
 impl Registry {
@@ -152,23 +130,28 @@ impl Registry {
         })
     }
 
+    /// Checks that no library of another name has one of this library's functions.
+    ///
+    /// # Errors
+    /// That of Redis.
+    pub fn check_names(&self, library: &Library) -> Result<(), Reply> {
+        let is_taken =
+            |it: &&Function| self.find(&it.name).is_some_and(|(other, _)| other.name != library.name);
+        let taken = library.functions.iter().find(is_taken);
+        taken.map_or(Ok(()), |it| {
+            Err(Reply::error(format!("ERR Function {} already exists", echoed(&it.name))))
+        })
+    }
+
     /// Adds a library, or replaces the one with its name. Returns whether that has changed anything.
     ///
     /// # Errors
     /// If another library has a function of the same name. Nothing has changed then.
     pub fn insert(&mut self, library: Library) -> Result<bool, Reply> {
-        let is_taken =
-            |it: &&Function| self.find(&it.name).is_some_and(|(other, _)| other.name != library.name);
-        if let Some(function) = library.functions.iter().find(is_taken) {
-            return Err(Reply::error(format!("ERR Function {} already exists", echoed(&function.name))));
-        }
+        self.check_names(&library)?;
         match self.position(&library.name) {
             Ok(at) if self.libraries[at] == library => return Ok(false),
-            Ok(at) => {
-                self.libraries[at] = library;
-                self.is_unsettled = true;
-            }
-            // A gateway reads the registry again before it reports an unknown function, so nobody need wait for this.
+            Ok(at) => self.libraries[at] = library,
             Err(at) => self.libraries.insert(at, library),
         }
         self.reindex();
@@ -179,32 +162,18 @@ impl Registry {
     pub fn remove(&mut self, name: &[u8]) -> bool {
         let Ok(at) = self.position(name) else { return false };
         self.libraries.remove(at);
-        self.is_unsettled = true;
         self.reindex();
         true
     }
 
-    /// Removes all libraries, and returns whether there were any.
-    pub fn clear(&mut self) -> bool {
-        let had_any = !self.libraries.is_empty();
-        *self = Self { is_unsettled: self.is_unsettled || had_any, ..Self::default() };
-        had_any
-    }
-
-    /// The transaction that stores this as an owner's registry, if the key still has a version or is still absent.
+    /// The write that stores this under a key.
     ///
     /// # Errors
     /// If the registry exceeds its limit.
-    pub fn replacing(&self, owner: &str, version: Option<Version>) -> Result<Transaction, Reply> {
-        let key = registry_key(owner);
-        let test = version.map_or(Test::Absent, Test::Version);
+    pub fn write(&self, key: &Bytes) -> Result<Op, Reply> {
         let action =
             self.stored()?.map_or(Action::Delete, |value| Action::Put { value, expiry: Expiry::Never });
-        Ok(Transaction {
-            conditions: vec![Condition { key: key.clone(), test }],
-            then: vec![Op { key, action }],
-            otherwise: Vec::new(),
-        })
+        Ok(Op { key: key.clone(), action })
     }
 
     /// The value to store, or `None` if the key is to be deleted.
@@ -216,16 +185,15 @@ impl Registry {
         if value.len() > REGISTRY_BYTES_MAX {
             return Err(too_large());
         }
-        Ok((self.is_unsettled || !self.libraries.is_empty()).then(|| value.into()))
+        Ok((!self.libraries.is_empty()).then(|| value.into()))
     }
 
     /// Reads a stored value.
     pub fn decode(value: &Bytes) -> Option<Self> {
-        let (libraries, is_unsettled) = encoding::decode(value)?;
+        let libraries = encoding::decode(value)?;
         let count = libraries.iter().map(|library| library.functions.len()).sum::<usize>();
         let by_name = BTreeMap::from_iter(libraries.into_iter().map(|it| (it.name.clone(), it)));
-        let mut registry =
-            Self { libraries: by_name.into_values().collect(), is_unsettled, ..Self::default() };
+        let mut registry = Self { libraries: by_name.into_values().collect(), ..Self::default() };
         registry.reindex();
         // A repeated name has displaced a library or a function.
         (registry.function_count() == count).then_some(registry)
@@ -254,6 +222,17 @@ impl Registry {
             }
         }
     }
+}
+
+/// The condition that a key still has a version, or is still absent.
+pub fn unchanged(key: &Bytes, version: Option<Version>) -> Condition {
+    Condition { key: key.clone(), test: version.map_or(Test::Absent, Test::Version) }
+}
+
+/// The transaction that [writes](Registry::write) registries under these conditions, together with their [stamps].
+pub fn change(conditions: Vec<Condition>, mut writes: Vec<Op>) -> Transaction {
+    writes.extend(stamps::writes(writes.iter().map(|write| &write.key)));
+    Transaction { conditions, then: writes, otherwise: Vec::new() }
 }
 
 fn too_large() -> Reply {

@@ -21,6 +21,7 @@ pub mod blocking;
 pub mod buffer;
 pub mod context;
 pub mod copies;
+mod digest;
 mod encoding;
 pub mod event_classes;
 mod families;

@@ -49,7 +49,11 @@ pub const SPARSE_COUNTER_BYTES_MAX: usize = 3000;
 pub const NAME_BYTES_MAX: usize = 1024;
 /// The capacity in bytes of each cache: of scripts, of cursors, and of right and of wrong passwords.
 pub const CACHE_BYTES_MAX: usize = 16 << 20;
-/// The most bytes in the shared function libraries, and in those of each confined user.
+/// The most scripts that `SCRIPT LOAD` keeps for each database, and for all of them together. It forgets the oldest.
+pub const LOADED_SCRIPTS_MAX: usize = 1024;
+/// The same in bytes.
+pub const LOADED_BYTES_MAX: usize = 4 << 20;
+/// The most bytes in the function libraries of one owner.
 pub const REGISTRY_BYTES_MAX: usize = 1 << 20;
 /// The CPU time limit of a script with little input.
 pub const SCRIPT_TIME_MAX: Duration = Duration::from_millis(100);

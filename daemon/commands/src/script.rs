@@ -4,20 +4,19 @@
 //! process, be killed at any time, and be run again when a key has changed meanwhile.
 
 mod allowance;
+mod binding;
 mod demands;
 mod guesses;
+mod loaded;
 mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::hash::BuildHasher as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_wire::database::{Database, SCRIPT_PREFIX};
-use haystack_wire::grant::Grant;
-use haystack_wire::message::data::Expiry;
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN, digest};
+use haystack_wire::database::Database;
+use haystack_wire::grant::{Databases, Grant};
 use rustc_hash::FxBuildHasher;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +25,7 @@ pub use crate::buffer::Supply;
 use crate::buffer::{Effects, Listing, WriteBuffer};
 use crate::context::Context;
 use crate::copies::Copies;
+pub use crate::digest::Hash;
 use crate::limits::{Limits, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX};
 use crate::op::Op;
 use crate::protocol::{Limit, LimitError, OK, Protocol, Reply, lowercase, size_of_words};
@@ -33,9 +33,11 @@ use crate::pubsub::{Publication, Topic, TopicKind};
 use crate::stateless;
 use crate::table::{Alone, Command, Kind, Local, PubSub, unsupported};
 pub use allowance::Allowance;
+pub use binding::{Binding, Proof};
 pub use demands::{Demand, Quota, Supplier};
 pub use guesses::Guessing;
 use guesses::{Guess, Guesser};
+pub use loaded::ScriptStore;
 pub use sources::{SourceList, Sources};
 
 /// A batch stops growing at this size, and stops running once its outcomes have this size.
@@ -56,40 +58,6 @@ fn counted_kind(subcommand: &[u8]) -> Option<TopicKind> {
     }
 }
 
-/// The SHA-1 hash that identifies a script. It is displayed in lowercase hexadecimal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Hash([u8; SHA1_OUTPUT_LEN]);
-
-impl Hash {
-    /// The hash of `source`.
-    pub fn of(source: &[u8]) -> Self {
-        let mut hash = [0; SHA1_OUTPUT_LEN];
-        hash.copy_from_slice(digest(&SHA1_FOR_LEGACY_USE_ONLY, source).as_ref());
-        Self(hash)
-    }
-
-    /// Parses hexadecimal digits of either case.
-    pub fn parse(digits: &[u8]) -> Option<Self> {
-        let digit = |at: usize| char::from(*digits.get(at)?).to_digit(16);
-        let mut hash = [0; SHA1_OUTPUT_LEN];
-        for (at, byte) in hash.iter_mut().enumerate() {
-            *byte = (digit(2 * at)? << 4 | digit(2 * at + 1)?) as u8;
-        }
-        (digits.len() == 2 * SHA1_OUTPUT_LEN).then_some(Self(hash))
-    }
-
-    /// The key that stores the loaded script.
-    pub fn key(self) -> Bytes {
-        format!("{SCRIPT_PREFIX}{self}").into()
-    }
-}
-
-impl fmt::Display for Hash {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(formatter, "{byte:02x}"))
-    }
-}
-
 /// What an interpreter does with a source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
@@ -105,7 +73,12 @@ pub enum Action {
 
 /// Tells scripts and the functions of a library apart, to predict what a call will do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Routine(Hash, u64);
+pub enum Routine {
+    /// A script.
+    Script(Hash),
+    /// A function, by the caller's database and a hash of its name.
+    Function(Database, u64),
+}
 
 /// A script or function to run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -125,6 +98,8 @@ pub struct Call {
     pub protocol: Protocol,
     /// The data that the script may read and change.
     pub scope: Scope,
+    /// Set for a call of a function.
+    pub binding: Option<Box<Binding>>,
 }
 
 impl Call {
@@ -135,9 +110,13 @@ impl Call {
 
     /// The code that the call runs.
     pub fn routine(&self) -> Routine {
-        let name =
-            if let Action::CallFunction(name) = &self.action { FxBuildHasher.hash_one(name) } else { 0 };
-        Routine(self.hash, name)
+        match &self.binding {
+            // A function's habits choose its stamp, so they must be known before its code is.
+            Some(binding) => {
+                Routine::Function(self.scope.context.database, FxBuildHasher.hash_one(&binding.name))
+            }
+            None => Routine::Script(self.hash),
+        }
     }
 
     /// The script's `KEYS` table.
@@ -148,7 +127,11 @@ impl Call {
     /// Whether the caller may use this stored key.
     pub fn may_use(&self, key: &Bytes) -> bool {
         let (database, name) = Database::split(key);
-        if self.only_loads() { self.keys.contains(key) } else { self.scope.check_key(database, name).is_ok() }
+        match self.action {
+            Action::Load => self.scope.script_store.has_key(key),
+            Action::ListFunctions => false,
+            Action::Run | Action::CallFunction(_) => self.scope.check_key(database, name).is_ok(),
+        }
     }
 
     /// Whether the caller's rights allow these effects on a write buffer. The interpreter checks this too, but is not
@@ -223,6 +206,8 @@ pub struct Scope {
     pub is_read_only: bool,
     /// If the caller tracks its reads, the keys of the read-only commands so far.
     pub reads: Option<BTreeSet<Bytes>>,
+    /// Where `SCRIPT LOAD` stores the source.
+    pub script_store: ScriptStore,
 }
 
 /// The result of a script that has run to its end, to an error of its own, or to a refused command.
@@ -374,7 +359,14 @@ impl Scope {
             may_write: grant.rights.write,
             is_read_only: false,
             reads: None,
+            script_store: ScriptStore::Shared,
         }
+    }
+
+    /// Sets the databases that the script may use.
+    pub(crate) const fn set_databases(&mut self, databases: Databases) {
+        self.grant.databases = databases;
+        self.context.databases = databases;
     }
 
     fn check_key(&self, database: Database, name: &[u8]) -> Result<(), Reply> {
@@ -525,10 +517,8 @@ impl Scope {
     /// Completes `SCRIPT LOAD` for a script that compiles, and returns the reply. The source is stored unless it is
     /// already there, or the caller may not write.
     pub fn load(&mut self, hash: Hash, source: Bytes) -> Reply {
-        let key = hash.key();
         if self.writes()
-            && self.buffer.get(&key).is_none_or(|stored| stored.value != source)
-            && let Err(error) = self.buffer.put(&key, source, Expiry::Never)
+            && let Err(error) = self.script_store.add(&mut self.buffer, hash, source)
         {
             return error;
         }
@@ -569,6 +559,7 @@ mod tests {
             arguments,
             protocol: Protocol::V2,
             scope,
+            binding: None,
         }
     }
 

@@ -31,6 +31,7 @@ fn run(interpreter: &mut Interpreter, source: &str, action: Action) -> Result<St
         arguments: vec!["a".into()],
         protocol: Protocol::V2,
         scope: Scope::new(context, "default", &Grant::unrestricted()),
+        binding: None,
     };
     Ok(String::from_utf8(interpreter.run(call)?.reply?.into()).unwrap())
 }

@@ -7,6 +7,7 @@ use std::io::{self, BufWriter, IsTerminal as _, Write};
 use haystack_client::core::data::Request;
 use haystack_client::core::data::cursor::{After, Cursor};
 use haystack_client::{Connection, Entry, Error, ListOptions, PartitionMap, Refusal, SlotRange, Version};
+use haystack_commands::functions::stamps::is_stamp;
 use haystack_wire::database::{Database, UNACKED_PREFIX};
 use haystack_wire::ids::Slot;
 use haystack_wire::internal::{is_listed, unacked_queue};
@@ -19,8 +20,10 @@ use super::collections::reader::ReadError;
 use super::lines::{self, DumpWriter, Naming, Record};
 use super::walk::{Page, Pages};
 use crate::clock::now;
+use crate::code;
 use crate::context::{Context, say, warn_of_glob};
 use crate::failure::{Exit, Failure};
+use crate::functions::is_confined;
 use crate::meter::Meter;
 use crate::output;
 
@@ -103,9 +106,13 @@ pub fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
     // A confined key may not list them. Even a queue that the dump lacks may have some, since an empty queue has no key.
     let unacked = unacked
         .map(|entry| entry.map_err(|error| context.client_failure(&error, false).prefixed(LACKS_UNACKED)));
-    let keys = list(prefix).map(|entry| entry.map_err(|error| context.client_failure(&error, false)));
-    let mut entries = keys.chain(unacked).peekable();
     let mut connection = context.open()?;
+    let whole = code::whole_database(prefix).filter(|_| !is_confined(&mut connection));
+    let code = whole.into_iter().flat_map(code::prefixes).flat_map(|prefix| list(&prefix));
+    // A listing of database 0 has its scripts too.
+    let keys = list(prefix).filter(|it| it.as_ref().map_or(true, |it| code::database_of(&it.key).is_none()));
+    let keys = keys.chain(code).map(|entry| entry.map_err(|error| context.client_failure(&error, false)));
+    let mut entries = keys.chain(unacked).peekable();
     let mut page = Page::default();
     let mut bytes = 0;
     while let Some(entry) = entries.next() {
@@ -146,6 +153,10 @@ impl<W: Write> Output<W> {
     fn write_page(&mut self, pages: &mut impl Pages, page: Page, tally: &mut Tally) -> Result<(), ReadError> {
         let mut line = Vec::new();
         pages.expand(page, &mut |record, version: Version| {
+            // Only their versions mean anything, and `load` writes new ones.
+            if is_stamp(&record.key) {
+                return Ok(());
+            }
             line.clear();
             if self.json {
                 lines::write_json(&record, self.writer.naming, version, &mut line);

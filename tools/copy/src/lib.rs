@@ -18,6 +18,7 @@
 
 mod archive;
 pub mod backup;
+mod code;
 mod collections;
 pub mod dump;
 mod fate;
@@ -38,7 +39,7 @@ mod writer;
 
 pub use collections::reader;
 pub use fate::{Fate, Settled};
-pub use functions::{delete_libraries, has_libraries, libraries_remedy};
+pub use functions::previous::{delete_libraries, has_libraries, libraries_remedy, stamp_restored_libraries};
 use haystack_console::{clock, context, cue, failure, meter, output, signals};
 use haystack_status::units;
 pub use writer::unacked::{JOBS_RETURN, holds_unacked};

@@ -1,7 +1,7 @@
 //! The stored form of a registry. Backups and dumps contain it, so later releases must read it.
 //!
-//! It consists of *fields*, each of the form `LENGTH:BYTES,`. The first two are the format's number, and `settled` or
-//! `unsettled`. Each library then has its source, and one field that contains three for each function: the name, the
+//! It consists of *fields*, each of the form `LENGTH:BYTES,`. The first two are the format's number, and `settled`,
+//! for which 0.7.0 may have written `unsettled`. Each library then has its source, and one field that contains three for each function: the name, the
 //! flags with spaces between them, and the description. The last is empty, or contains the text as a field.
 
 use bytes::{Buf as _, Bytes};
@@ -57,7 +57,7 @@ pub fn decode_functions(mut input: Bytes) -> Option<Vec<Function>> {
 pub(super) fn encode(registry: &Registry) -> Vec<u8> {
     let mut out = Vec::new();
     put(&mut out, FORMAT);
-    put(&mut out, if registry.is_unsettled { UNSETTLED } else { SETTLED });
+    put(&mut out, SETTLED);
     for library in &registry.libraries {
         put(&mut out, &library.source);
         put(&mut out, &encode_functions(&library.functions));
@@ -65,16 +65,15 @@ pub(super) fn encode(registry: &Registry) -> Vec<u8> {
     out
 }
 
-/// The libraries, and whether the registry is unsettled.
-pub(super) fn decode(value: &Bytes) -> Option<(Vec<Library>, bool)> {
+pub(super) fn decode(value: &Bytes) -> Option<Vec<Library>> {
     // The libraries share this buffer, and must not keep the larger one of a reply.
     let mut input = Bytes::copy_from_slice(value);
     take(&mut input).filter(|format| format == FORMAT)?;
-    let state = take(&mut input).filter(|state| state == SETTLED || state == UNSETTLED)?;
+    take(&mut input).filter(|state| state == SETTLED || state == UNSETTLED)?;
     let mut libraries = Vec::new();
     while !input.is_empty() {
         let source = take(&mut input)?;
         libraries.push(Library::new(source, decode_functions(take(&mut input)?)?).ok()?);
     }
-    Some((libraries, state == UNSETTLED))
+    Some(libraries)
 }

@@ -1,11 +1,13 @@
 //! The subcommands of `FUNCTION`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{Function, Header, Library, Registry, too_large};
 use crate::context::{check_flush_mode, pattern_too_long};
 use crate::glob;
-use crate::limits::{PATTERN_BYTES_MAX, REGISTRY_BYTES_MAX};
+use crate::limits::{PATTERN_BYTES_MAX, REGISTRY_BYTES_MAX, RESULT_BYTES_MAX};
 use crate::protocol::{Limit, Reply, echoed, lowercase, unknown_subcommand, wrong_arity};
 
 const HELP: [&str; 11] = [
@@ -113,14 +115,30 @@ impl Filter {
         Ok(filter)
     }
 
+    /// An upper bound on the bytes that the pattern's matches compare.
+    pub fn cost(&self, registries: &[Arc<Registry>]) -> usize {
+        let libraries = registries.iter().flat_map(|registry| &registry.libraries);
+        let pattern = self.pattern.as_ref();
+        pattern.map_or(0, |it| (it.len() + 1) * libraries.map(|library| library.name.len()).sum::<usize>())
+    }
+
     /// The reply to `FUNCTION LIST`.
-    pub fn list(&self, registry: &Registry) -> Reply {
+    ///
+    /// # Errors
+    /// If the pattern could keep the gateway from serving its other clients.
+    pub fn list(&self, registries: &[Arc<Registry>]) -> Result<Reply, Reply> {
+        if self.cost(registries) > RESULT_BYTES_MAX {
+            return Err(Limit::NameSize.final_error(
+                "ERR the pattern is too long for the names of these libraries; shorten it, or list all libraries",
+            ));
+        }
         let is_wanted = |library: &&Library| {
             self.pattern
                 .as_ref()
                 .is_none_or(|pattern| glob::matches(pattern, &library.name.to_ascii_lowercase()))
         };
-        Reply::Array(registry.libraries.iter().filter(is_wanted).map(|it| self.describe(it)).collect())
+        let libraries = registries.iter().flat_map(|registry| &registry.libraries);
+        Ok(Reply::Array(libraries.filter(is_wanted).map(|it| self.describe(it)).collect()))
     }
 
     fn describe(&self, library: &Library) -> Reply {

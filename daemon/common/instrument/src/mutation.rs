@@ -420,8 +420,10 @@ mutations! {
         UncertainBatchRepeated,
         /// When an optimistic transaction commits only the first commands of a pipeline, the others are dropped.
         PipelineTailDropped,
-        /// A change of a function library is answered while gateways may still trust their copies of the old one.
-        FunctionLeaseIgnored,
+        /// A commit does not test that the code of its functions is current.
+        CommitOmitsStamps,
+        /// A call of a function that writes nothing is answered without a test that its code is current.
+        ReadOmitsStamps,
         /// A commit may end in the middle of a transaction that shares its unit with other commands.
         MergedTransactionCut,
         /// Pipelined reads of several partitions are answered without a check that their values existed together.

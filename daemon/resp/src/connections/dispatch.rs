@@ -232,10 +232,17 @@ impl Connection {
         }
         let mut loads = Loads::default();
         let context = shared.context(&self.session);
-        Ok(match shared.scripts.script_step(&self.session, context, words, &mut loads)? {
-            Step::Reply(reply) => Work::Reply(reply),
-            step => Work::Unit(self.unit(vec![step]), Form::Load(loads)),
-        })
+        Ok(
+            match shared.scripts.script_step(
+                &self.session,
+                (context, shared.backend.level),
+                words,
+                &mut loads,
+            )? {
+                Step::Reply(reply) => Work::Reply(reply),
+                step => Work::Unit(self.unit(vec![step]), Form::Load(loads)),
+            },
+        )
     }
 
     /// Parses a call of a script or a function.

@@ -1,165 +1,163 @@
 //! Finds the code of `FCALL` (docs/internals/redis.md#functions).
 //!
-//! A call that read its registry in its own transaction would make all calls depend on one key. Each gateway instead
-//! keeps copies, and trusts one for less than a [`LEASE`] from the start of the read that confirmed it. A [change] that
-//! withdraws code waits out that lease before it replies. A change that only adds code need not wait, because an
-//! unknown name is always looked up again.
+//! Each gateway keeps copies of registries, with the versions that [stamps] had before each was read. A call takes its code
+//! from the copies, however old they are, and its transaction tests one stamp. If that has changed, the call has had no
+//! effect, and gets its code again after a [read](reads).
 
 mod change;
+mod layers;
+mod previous;
 mod reads;
+mod stored;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_commands::functions::{Filter, Function, LEASE, Library, Registry, SHARED, owner};
+use haystack_commands::functions::{Filter, Owner, Registry, stamps};
 use haystack_commands::limits::CACHE_BYTES_MAX;
 use haystack_commands::protocol::Reply;
+use haystack_commands::script::{Call, Proof};
 use haystack_commands::table::{Code, Command, Kind};
-use haystack_wire::Instant;
+use haystack_wire::database::Database;
+use haystack_wire::ids::Slot;
+use haystack_wire::level::Level;
 
 pub(super) use self::change::{Change, Load};
-use self::reads::{Cached, Transfer, versions};
+pub(super) use self::layers::{Layers, code_database};
+use self::reads::{Cached, Transfer};
 pub(super) use self::reads::{Found, Purpose};
 use super::clients::User;
-use crate::execution::backend::{Backend, Failure, Outcome, Owner};
+use crate::execution::backend::Failure;
 use crate::execution::task::Task;
 
-/// The rest of a lease allows for clocks that run at different rates, as in a leader's lease.
-const TRUSTED_FOR: Duration = Duration::from_millis(LEASE.as_millis() as u64 * 3 / 4);
-/// A call that uses a copy of this age has it confirmed in the background, so that steady callers never wait.
-const RENEWED_AFTER: Duration = Duration::from_millis(LEASE.as_millis() as u64 / 4);
-
-/// The registries that a command uses. They were current at some time after its arrival, or within their leases.
+/// The registries that a command lists or counts. They were current at some time after its arrival.
 #[derive(Debug)]
-pub(super) struct View {
-    /// The registry of the user's `FUNCTION` commands.
-    own: Arc<Registry>,
-    /// For a confined user, the registry in which it finds further functions.
-    shared: Option<Arc<Registry>>,
-}
+pub(super) struct View(pub(super) Vec<Arc<Registry>>);
+
+/// Copies of registries, by key.
+type Copies = BTreeMap<Bytes, Cached>;
 
 /// A gateway's copies of registries.
 #[derive(Debug, Default)]
 pub(super) struct Functions {
-    /// By owner.
-    copies: BTreeMap<String, Cached>,
-    /// The start of the renewal that is in flight, and its owners.
-    renewal: Option<(Instant, Vec<String>)>,
-    /// What the running lookups share, by the first of their owners.
-    transfers: BTreeMap<String, Weak<Transfer>>,
+    copies: Copies,
+    /// What the running lookups share, by their keys.
+    transfers: BTreeMap<Vec<Bytes>, Weak<Transfer>>,
 }
 
-/// The owners of the registries in a user's [`View`], in order.
-fn owners(user: &User) -> Vec<String> {
-    let own = owner(&user.name, user);
-    [own].into_iter().chain((own != SHARED).then_some(SHARED)).map(str::to_owned).collect()
+/// What a call needs before it can be bound.
+#[derive(Debug)]
+pub(super) struct Lack {
+    pub(super) database: Database,
+    pub(super) stamp: Bytes,
 }
 
 pub(super) const fn is_call(command: &Command) -> bool {
     matches!(command.kind, Kind::Eval { code: Code::Function, .. })
 }
 
-impl View {
-    #[inline]
-    pub(super) fn find(&self, name: &[u8]) -> Option<(&Library, &Function)> {
-        self.own.find(name).or_else(|| self.shared.as_ref()?.find(name))
-    }
-}
-
 /// `FUNCTION LIST`.
 pub(super) fn list(user: &User, view: Option<&View>, filter: &Filter) -> Result<Reply, Reply> {
     // A source may contain data.
     user.check_right(user.rights.read || !filter.with_code, "function|list")?;
-    Ok(view.map_or(Reply::Array(Vec::new()), |view| filter.list(&view.own)))
+    filter.list(view.map_or(&[], |view| &view.0))
+}
+
+/// Gives a call the first function of its name in these copies, if there is a proof for all of them.
+fn bind(copies: &Copies, layers: &Layers, stamp: &Bytes, level: Level, call: &mut Call) -> Option<()> {
+    let name = &call.binding.as_ref()?.name;
+    let mut version = None;
+    let mut found = None;
+    let mut proofs = Vec::new();
+    for key in &layers.keys {
+        let copy = copies.get(key).filter(|copy| copy.level == level)?;
+        // Copies that were read after different versions of the stamp may never have existed together.
+        let own = *copy.stamps.get(stamp)?;
+        (*version.get_or_insert(own) == own).then_some(())?;
+        proofs.extend(previous::proof(level, key, copy.version));
+        let find = || copy.registry.find(name).map(|(library, it)| (library, it, Owner::database_of(key)));
+        found = found.or_else(find);
+    }
+    proofs.push(Proof::new(stamp.clone(), version?));
+    call.bind(found, proofs);
+    Some(())
 }
 
 impl Functions {
-    /// The user's view, if its copies are trusted and have all these functions.
-    #[inline]
-    pub(super) fn view<'a>(
-        &mut self,
-        backend: &mut Backend,
-        user: &User,
-        mut names: impl Iterator<Item = &'a Bytes>,
-    ) -> Option<View> {
-        let mut age = Duration::ZERO;
-        let mut trusted = |owner: &str| {
-            let copy = self.copies.get(owner)?;
-            age = age.max(backend.now.saturating_since(copy.confirmed?));
-            (age < TRUSTED_FOR).then(|| Arc::clone(&copy.registry))
-        };
-        let own = owner(&user.name, user);
-        let shared = if own == SHARED { None } else { Some(trusted(SHARED)?) };
-        let view = View { own: trusted(own)?, shared };
-        if age >= RENEWED_AFTER && self.renewal.is_none() {
-            self.renew(backend, owners(user));
-        }
-        names.all(|name| view.find(name).is_some()).then_some(view)
+    /// Gives a call its code, from the result of a lookup or else from the copies. `slot` starts the partition whose stamp it
+    /// should test.
+    pub(super) fn bind(
+        &self,
+        found: Option<&Found>,
+        (user, level): (&User, Level),
+        slot: Slot,
+        call: &mut Call,
+    ) -> Result<(), Lack> {
+        let database = code_database(user, call.scope.context.database);
+        let layers = Layers::new(user, database, level);
+        let stamp = stamps::near(database, slot);
+        let mut sources = found.map(|found| &found.copies).into_iter().chain([&self.copies]);
+        let bound = sources.find_map(|copies| bind(copies, &layers, &stamp, level, call));
+        bound.ok_or(Lack { database, stamp })
     }
 
-    #[cold]
-    fn renew(&mut self, backend: &mut Backend, owners: Vec<String>) {
-        backend.submit(Owner::Functions, reads::request(&owners, false, false), backend.now + TRUSTED_FOR);
-        self.renewal = Some((backend.now, owners));
-    }
-
-    pub(super) fn handle_renewal(&mut self, outcome: Outcome) {
-        let Some((asked, owners)) = self.renewal.take() else { return };
-        for (owner, version) in owners.iter().zip(versions(outcome).unwrap_or_default()) {
-            // Otherwise the registry has changed, and the next call reads it.
-            if let Some(copy) = self.copies.get_mut(owner) {
-                copy.confirmed =
-                    (copy.version == version).then(|| copy.confirmed.map_or(asked, |at| at.max(asked)));
+    /// Takes the code from a call whose transaction has found it outdated, and forgets what has vouched for it.
+    pub(super) fn unbind(&mut self, call: &mut Call) {
+        let Some(binding) = &mut call.binding else { return };
+        for proof in binding.proofs.drain(..) {
+            for copy in self.copies.values_mut() {
+                if copy.stamps.get(&proof.key) == Some(&proof.version()) {
+                    copy.stamps.remove(&proof.key);
+                }
             }
         }
     }
 
     /// The task that reads a user's registries. It transfers only those that differ from the copies.
-    pub(super) fn look_up(&mut self, user: &User, purpose: Purpose) -> Task<Result<Found, Failure>> {
-        let owners = owners(user);
-        let known = owners.iter().map(|owner| self.copies.get(owner).cloned()).collect();
-        let transfer = self.transfers.get(&owners[0]).and_then(Weak::upgrade).unwrap_or_else(|| {
+    pub(super) fn look_up(&mut self, layers: Layers, purpose: Purpose) -> Task<Result<Found, Failure>> {
+        let keys = purpose.keys(&layers);
+        let known = keys.iter().map(|key| self.copies.get(key).cloned()).collect();
+        let transfer = self.transfers.get(keys).and_then(Weak::upgrade).unwrap_or_else(|| {
             let transfer = Arc::default();
             self.transfers.retain(|_, it| it.strong_count() > 0);
-            self.transfers.insert(owners[0].clone(), Arc::downgrade(&transfer));
+            self.transfers.insert(keys.to_vec(), Arc::downgrade(&transfer));
             transfer
         });
-        Task::new(move |io| reads::look_up(io, owners, known, transfer, purpose))
+        Task::new(move |io| reads::look_up(io, layers, known, transfer, purpose))
     }
 
-    /// Keeps the result of a lookup, and returns it as a view.
-    pub(super) fn handle_found(&mut self, Found(found): Found) -> Option<View> {
-        let mut registries = found.iter().map(|(_, copy)| Arc::clone(&copy.registry));
-        let view = View { own: registries.next()?, shared: registries.next() };
-        for (owner, copy) in found {
-            // A slow read must not undo a later one. An unconfirmed copy serves no call, so it may replace any.
-            if copy.confirmed.is_none()
-                || self.copies.get(&owner).is_none_or(|old| old.confirmed <= copy.confirmed)
+    /// Keeps the result of a lookup. A slow one may replace a later copy, whose calls then find it outdated.
+    pub(super) fn keep(&mut self, found: &Found) {
+        for (key, new) in &found.copies {
+            match self.copies.get_mut(key).filter(|old| (old.version, old.level) == (new.version, new.level))
             {
-                self.copies.insert(owner, copy);
+                Some(old) => old.stamps.extend(new.stamps.clone()),
+                None => drop(self.copies.insert(key.clone(), new.clone())),
             }
         }
         self.trim(CACHE_BYTES_MAX);
-        Some(view)
     }
 
     /// The numbers of a user's libraries and functions: from a view, or else as last known.
-    pub(super) fn counts(&self, user: Option<&User>, view: Option<&View>) -> (usize, usize) {
-        let known = || user.and_then(|user| self.copies.get(owner(&user.name, user)));
-        let registry = view.map(|view| &view.own).or_else(|| Some(&known()?.registry));
-        registry.map_or((0, 0), |it| (it.libraries().len(), it.function_count()))
+    pub(super) fn counts(&self, layers: Option<Layers>, view: Option<&View>) -> (usize, usize) {
+        let known = || {
+            let keys = layers.iter().flat_map(Layers::own);
+            keys.filter_map(|key| Some(Arc::clone(&self.copies.get(key)?.registry))).collect()
+        };
+        let registries = view.map_or_else(known, |view| view.0.clone());
+        let libraries = registries.iter().map(|it| it.libraries().len()).sum();
+        (libraries, registries.iter().map(|it| it.function_count()).sum())
     }
 
-    /// Forgets the least recently confirmed copies until at most this many bytes remain, and returns how many do.
+    /// Forgets the least recently read copies until at most this many bytes remain, and returns how many do.
     pub(super) fn trim(&mut self, capacity: usize) -> usize {
-        let mut bytes: usize = self.copies.values().map(|copy| copy.bytes).sum();
+        let mut bytes: usize = self.copies.values().map(Cached::bytes).sum();
         while bytes > capacity
-            && let Some((owner, copy)) = self.copies.iter().min_by_key(|(_, copy)| copy.confirmed)
+            && let Some((key, copy)) = self.copies.iter().min_by_key(|(_, copy)| copy.read_at)
         {
-            bytes -= copy.bytes;
-            self.copies.remove(&owner.clone());
+            bytes -= copy.bytes();
+            self.copies.remove(&key.clone());
         }
         bytes
     }

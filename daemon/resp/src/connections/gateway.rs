@@ -644,7 +644,6 @@ impl Gateway {
                     Owner::Tracker(request) => tracking.handle_answer(now, request, outcome),
                     Owner::Inquiry(group) => executor.activity.handle_answer(now, group, &outcome),
                     Owner::Survey(id) => self.shared.surveys.answers.push((id, outcome)),
-                    Owner::Functions => self.shared.functions.handle_renewal(outcome),
                     Owner::Probe(group) => self.handle_probe(group),
                     Owner::Wait(id) => executor.waiters.handle_answer(now, id, &outcome),
                     Owner::Part(Reader::Orphans, tag) => blocking.find_orphans(backend, Some((tag, outcome))),

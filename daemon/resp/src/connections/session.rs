@@ -15,12 +15,13 @@ use haystack_commands::table::{Command, Kind, Local};
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::grant::Databases;
+use haystack_wire::level::Level;
 use haystack_wire::message::actions::Action;
 
 pub(super) use self::parsing::{check_op, defer, deferrable, parse_step};
 use super::clients::{Client, Effects, Library, User};
 use super::config::Port;
-use super::functions::View;
+use super::functions::{Layers, View};
 use super::monitor::Monitor;
 use crate::execution::backend::Failure;
 use crate::execution::unit::Watch;
@@ -52,7 +53,7 @@ pub(super) struct Session {
     pub(super) effects: Effects,
     /// Whether the current command has killed its own connection.
     pub(super) is_killed: bool,
-    /// The libraries for the command that is about to be parsed.
+    /// The libraries that the current command lists or counts.
     pub(super) functions: Option<View>,
     multi: Option<Multi>,
     watches: Watches,
@@ -255,6 +256,11 @@ impl Session {
     pub(super) fn set_effects(&mut self, effects: Effects) {
         self.is_killed |= effects.kills_caller;
         self.effects = effects;
+    }
+
+    /// The user's function libraries in the selected database.
+    pub(super) fn layers(&self, level: Level) -> Option<Layers> {
+        Some(Layers::new(self.user.as_ref()?, self.database, level))
     }
 
     pub(super) fn user_name(&self) -> &str {

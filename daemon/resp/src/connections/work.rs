@@ -1,10 +1,11 @@
 //! What a command asks of the store.
 
+use bytes::Bytes;
 use haystack_commands::blocking::Blocking;
 use haystack_commands::event_classes::EventClasses;
 use haystack_commands::protocol::Reply;
 
-use super::functions::{Change, Load};
+use super::functions::{Change, Layers, Load, Purpose};
 use super::pipeline::Request;
 use super::scripts::Loads;
 use crate::execution::backend::UncertainWrite;
@@ -23,10 +24,27 @@ pub(super) enum Work {
     Resolve(UncertainWrite),
     /// The request needs the partition map.
     Map(Request),
-    /// The request needs the user's function libraries.
-    Libraries(Request),
-    /// Changes the function libraries of the owner with this name.
-    Change(Box<Change>, String),
+    /// Reads function libraries.
+    Libraries(Box<(Layers, Purpose, Needy)>),
+    /// Changes function libraries.
+    Change(Box<Change>, Box<Layers>),
+}
+
+/// What continues after a read of function libraries.
+#[derive(Debug)]
+pub(super) enum Needy {
+    /// A request, which is dispatched again.
+    Request(Request),
+    Unit(Unit, Form),
+}
+
+impl Needy {
+    pub(super) fn into_form(self) -> Form {
+        match self {
+            Self::Request(request) => Form::Lookup(request, Vec::new()),
+            Self::Unit(_, form) => form,
+        }
+    }
 }
 
 /// The purpose of a unit, which determines how its replies are handled.
@@ -37,12 +55,12 @@ pub(super) enum Form {
     Run(usize),
     Exec(Loads),
     Watch,
-    /// Fetches the sources of the scripts that the request needs.
-    Lookup(Request),
+    /// Fetches the scripts with these keys, or the function libraries, that the request needs.
+    Lookup(Request, Vec<Bytes>),
     /// `SCRIPT LOAD` outside a transaction.
     Load(Loads),
-    /// Examines the source of a `FUNCTION LOAD` for the owner with this name.
-    Library(Box<Load>, String),
+    /// Examines the source of a `FUNCTION LOAD`.
+    Library(Box<Load>, Box<Layers>),
     /// Stores a new value of `notify-keyspace-events`.
     EventClasses(EventClasses),
 }
@@ -64,7 +82,7 @@ impl Work {
     pub(super) fn into_form(self) -> Form {
         match self {
             Self::Unit(_, form) => form,
-            Self::Libraries(request) => Form::Lookup(request),
+            Self::Libraries(read) => read.2.into_form(),
             _ => Form::Single,
         }
     }

@@ -108,8 +108,6 @@ pub(crate) enum Owner {
     Inquiry(GroupId),
     /// The question whether this partition answers at all.
     Probe(GroupId),
-    /// The read that renews the gateway's copies of function libraries.
-    Functions,
 }
 
 impl Owner {
@@ -124,10 +122,7 @@ impl Owner {
 
     /// Whether the request is made even while no command runs.
     const fn is_background(self) -> bool {
-        matches!(
-            self,
-            Self::PubSub(_) | Self::Tracker(_) | Self::SharedWatch(..) | Self::Probe(_) | Self::Functions
-        )
+        matches!(self, Self::PubSub(_) | Self::Tracker(_) | Self::SharedWatch(..) | Self::Probe(_))
     }
 }
 
@@ -183,6 +178,8 @@ pub(crate) enum Failure {
     Split,
     /// Nothing was applied, and the merged commands must run separately.
     Unmergeable,
+    /// Nothing was applied, because the libraries of a function have changed since its call got its code.
+    Outdated,
     /// Nothing was applied, because a leader has declined the write.
     Declined(Decline),
     /// The command did not run, because it was queued behind one that failed.
@@ -383,6 +380,7 @@ impl Failure {
             Self::Unavailable(reason) => Reply::error(format!("{code} the command had no effect: {reason}")),
             Self::LevelTooLow => Self::timeout(LEVEL_TOO_LOW).reply_as(code),
             Self::Split => Self::timeout("a partition was split").reply_as(code),
+            Self::Outdated => Self::timeout("the function libraries have changed").reply_as(code),
             Self::Unmergeable | Self::Declined(_) => {
                 Self::timeout("its batch could not be retried").reply_as(code)
             }

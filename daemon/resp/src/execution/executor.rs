@@ -35,6 +35,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_instrument::mutate;
 use haystack_wire::Instant;
+use haystack_wire::ids::Slot;
+use haystack_wire::slot::slot_of;
 use haystack_wire::time::earliest;
 
 use super::backend::{Backend, ConnectionId, Failure, LEVEL_REFUSALS_MAX, Owner};
@@ -114,6 +116,11 @@ pub(crate) struct Executor {
     pub(crate) done: VecDeque<Ended>,
     last_id: u64,
     next_sweep: Instant,
+}
+
+/// Only its connection can give a unit new code, so an outdated unit is its own result.
+fn return_if_outdated(unit: Unit, result: Result<Done, Failure>) -> Result<Done, Failure> {
+    if let Err(Failure::Outdated) = result { Ok(Done::Outdated(Box::new(unit))) } else { result }
 }
 
 impl Executor {
@@ -239,11 +246,23 @@ impl Executor {
             &Route::Delegated { origin, .. } => {
                 self.delegations.push_back((origin, Delegation::Return(Box::new((unit, result)))))
             }
-            Route::Bulk(_) => self.escalations.outbox.push_back(Transfer::Done(unit.owner, result)),
-            Route::Open { .. } | Route::Here => {
-                self.done.push_back(Ended { client: unit.client, owner: unit.owner, result })
-            }
+            Route::Bulk(_) => self
+                .escalations
+                .outbox
+                .push_back(Transfer::Done(unit.owner, return_if_outdated(unit, result))),
+            Route::Open { .. } | Route::Here => self.done.push_back(Ended {
+                client: unit.client,
+                owner: unit.owner,
+                result: return_if_outdated(unit, result),
+            }),
         }
+    }
+
+    /// The first slot of the partition that will probably decide a unit's commit.
+    pub(crate) fn deciding_slot(&self, backend: &Backend, unit: &Unit) -> Slot {
+        let Some(map) = backend.client.map().filter(|map| map.partitions.len() > 1) else { return Slot(0) };
+        let slot = slot_of(self.routes.expected_primary(backend, unit));
+        map.partition_of(slot).map_or(slot, |partition| partition.slots().first)
     }
 
     pub(crate) fn has_work(&self) -> bool {

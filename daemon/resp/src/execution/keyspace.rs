@@ -72,7 +72,7 @@ impl Keyspace {
     }
 
     pub(crate) fn scripts() -> Self {
-        let keyspace = Self::new([Database::default()].into_iter(), &[SCRIPT_PREFIX.into()]);
+        let keyspace = Self::new(Database::all(), &[SCRIPT_PREFIX.into()]);
         Self { is_of_scripts: true, ..keyspace }
     }
 

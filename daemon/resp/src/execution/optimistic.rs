@@ -35,6 +35,7 @@ mod passes;
 mod pins;
 mod postponed;
 mod previous;
+mod proofs;
 mod read_ahead;
 mod receipts;
 mod scopes;
@@ -76,6 +77,7 @@ use lister::Lister;
 use memory::Memory;
 use previous::UnackedSearch;
 pub(super) use previous::unacked_filter;
+use proofs::Proofs;
 use scopes::{ScopeTask, Scopes};
 use searches::Searches;
 
@@ -160,6 +162,10 @@ pub(super) enum Purpose {
     Supplement,
     /// The transaction has nothing to write, and checks that its keys are unchanged.
     Validate,
+    /// The transaction has nothing to write, and checks that its functions' code is [current](proofs).
+    Prove,
+    /// The commit has failed, perhaps because that code is not.
+    Blame,
     /// To check that the partition of its mailbox is available, before this commit locks keys elsewhere.
     Probe(Transaction),
 }
@@ -219,6 +225,8 @@ struct Attempt {
     effort: Effort,
     /// Whether the evaluation's input is one linearizable snapshot of all keys.
     is_atomic: bool,
+    /// Whether a read has [proved](proofs) the functions' code current, and no keys were read after it.
+    is_proven: bool,
     /// Whether the attempt reads [pinned](pins) collections.
     is_pinned: bool,
     /// The number of passes that have missed data.
@@ -271,6 +279,7 @@ pub(super) struct Txn {
     pub(super) fallbacks: Fallbacks,
     pub(super) latch: Latch,
     scopes: Scopes,
+    proofs: Proofs,
     /// A retry compares its first read with these, to find the contended keys.
     pub(super) inputs: Inputs,
     read_bytes: usize,
@@ -416,6 +425,7 @@ impl Txn {
 
     pub(super) fn start(&mut self, cx: &mut Context<'_>) -> TxnResult {
         self.level = cx.backend.level;
+        self.proofs = Proofs::of(&self.units)?;
         if self.units.len() > 1 {
             // The mark must not expire while the keys are busy, since new units would then bypass their queues.
             self.units[0].contention.hot_keys.iter().for_each(|(key, _)| cx.contended.renew(cx.now, key));
@@ -456,7 +466,15 @@ impl Txn {
         Round::start(cx.backend, Reader::Txn(self.id), mode, wants, self.deadline)
     }
 
-    fn begin_round(&mut self, cx: &mut Context<'_>, mode: Mode, wants: Wants, purpose: Purpose) -> Progress {
+    fn begin_round(
+        &mut self,
+        cx: &mut Context<'_>,
+        mode: Mode,
+        mut wants: Wants,
+        purpose: Purpose,
+    ) -> Progress {
+        let reads_stamps = self.reads_stamps(mode, &purpose);
+        self.proofs.ask(&mut wants, reads_stamps);
         self.phase = Phase::Reading(self.round(cx, mode, wants), purpose);
         Progress::Waits
     }
@@ -580,7 +598,7 @@ impl Txn {
 
     /// Continues after an answer to the current round.
     fn on_read(&mut self, cx: &mut Context<'_>, handled: Result<(), Failure>) -> TxnResult {
-        let Phase::Reading(round, purpose) = std::mem::take(&mut self.phase) else {
+        let Phase::Reading(mut round, purpose) = std::mem::take(&mut self.phase) else {
             unreachable!("the transaction reads")
         };
         match purpose {
@@ -593,6 +611,11 @@ impl Txn {
             matches!(purpose, Purpose::Start | Purpose::Supplement) && self.read_bytes > limits.result_bytes;
         let handled =
             handled.and_then(|()| if is_too_large { Err(Failure::too_large(&limits)) } else { Ok(()) });
+        if handled.is_ok() && round.is_complete() {
+            // The requests of a first round are concurrent, so it may have read some keys after a stamp.
+            let is_last = round.is_atomic() || !matches!(purpose, Purpose::Start);
+            self.attempt.is_proven = self.proofs.check(&mut round)? && is_last;
+        }
         match purpose {
             _ if handled.is_ok() && !round.is_complete() => {
                 self.phase = Phase::Reading(round, purpose);
@@ -605,6 +628,8 @@ impl Txn {
             Purpose::Start => self.on_started(cx, round),
             Purpose::CheckPins(seen, checked) => self.on_pins_checked(cx, &round, seen, &checked),
             Purpose::Validate => self.on_validated(cx, &round),
+            Purpose::Prove => self.check_scopes(cx),
+            Purpose::Blame => Ok(self.take_latch(cx)),
             Purpose::Probe(transaction) => self.submit(cx, transaction),
         }
     }

@@ -224,6 +224,11 @@ impl Wants {
         Self { keys, is_look: true, is_recheck: true, ..Self::default() }
     }
 
+    /// Adds keys whose values are not needed. The round must neither pin nor reserve keys.
+    pub(super) fn add_versions_of<'a>(&mut self, keys: impl Iterator<Item = &'a Bytes>) {
+        self.keys.extend(keys.map(|key| Wanted { key: key.clone(), needs_value: false }));
+    }
+
     pub(super) fn for_each_selection(&mut self, mut visit: impl FnMut(&Bytes, &mut Selection)) {
         for selector in &mut self.selections {
             if let Selector::Rows(selection) = selector {

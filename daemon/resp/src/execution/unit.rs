@@ -210,6 +210,8 @@ pub(crate) enum Done {
     /// A watched key has changed.
     Aborted,
     Watches(Vec<Watch>),
+    /// The unit has had no effect, and its calls of functions need new code.
+    Outdated(Box<Unit>),
 }
 
 impl Step {
@@ -582,7 +584,13 @@ impl Unit {
         !matches!(self.route, Route::Remote(_) | Route::Delegated { .. })
     }
 
-    pub(super) fn calls(&self) -> impl Iterator<Item = &Call> {
+    pub(crate) fn calls_mut(&mut self) -> impl Iterator<Item = &mut Call> {
+        self.steps
+            .iter_mut()
+            .filter_map(|step| if let Step::Script(call) = step { Some(&mut **call) } else { None })
+    }
+
+    pub(crate) fn calls(&self) -> impl Iterator<Item = &Call> {
         self.steps.iter().filter_map(|step| if let Step::Script(call) = step { Some(&**call) } else { None })
     }
 

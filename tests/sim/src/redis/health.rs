@@ -29,8 +29,8 @@ pub(super) fn reply_within(command: &[String], timeout: Duration) -> Duration {
         "SCAN" | "KEYS" => 3 * timeout,
         // A paged flush makes several such requests to each partition.
         "FLUSHDB" | "FLUSHALL" => 100 * timeout,
-        // A change that commits at the last moment still waits for the gateways' copies to lapse.
-        "FUNCTION" => timeout + haystack_resp::functions::LEASE,
+        // During an upgrade, a change that commits at the last moment still waits for the copies of 0.7.0 to lapse.
+        "FUNCTION" => timeout + haystack_resp::functions::previous::LEASE,
         // It waits for the partitions to confirm its prefixes (daemon/resp/src/execution/tracking.rs).
         "CLIENT" if command.iter().any(|word| word == "BCAST") => Duration::from_secs(1),
         _ => timeout,

@@ -9,15 +9,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::time::{Duration, Instant};
 
 use haystack_client::{Error, Refusal};
-use haystack_commands::functions::LEASE;
 use haystack_wire::database::Database;
 use haystack_wire::message::data::Test;
 
 use super::batch::{Batch, Content, Line};
 use super::renumber::Renumbering;
 use super::report::{Report, Stop};
-use crate::clock::{now, pause};
-use crate::functions::{is_registry, merge};
+use crate::clock::now;
+use crate::functions::{is_registry, merge, outdate_copies, previous};
 use crate::lines::Record;
 use crate::output::quoted_key;
 use crate::writer::flight::{Flight, Stage};
@@ -69,6 +68,8 @@ pub(crate) struct Loader<'a, P: Pipe, W> {
     collections: Collections,
     renumbering: Option<Renumbering>,
     has_replaced_functions: bool,
+    /// Whether the cluster serves no other client, and must end up with exactly the input's keys.
+    is_restore: bool,
     report: Report,
 }
 
@@ -86,6 +87,7 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
             collections: Collections::default(),
             renumbering: None,
             has_replaced_functions: false,
+            is_restore: false,
             report: Report::default(),
         }
     }
@@ -104,6 +106,11 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
     pub(crate) const fn in_bundles(mut self) -> Self {
         self.strings.uses_bundles = true;
         self
+    }
+
+    /// Makes the load write no stamps for the function libraries, since a backup has its own.
+    pub(crate) fn for_restore(self) -> Self {
+        Self { is_restore: true, ..self }
     }
 
     /// Runs the load. Even if it stops early, it waits for the outcome of every submitted line.
@@ -125,7 +132,7 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
         self.finish_collections();
         writer.discard_drafts(self.strings.pipe);
         if self.has_replaced_functions {
-            pause(LEASE);
+            previous::outlast_copies();
         }
         Report {
             elapsed: now() - start,
@@ -184,8 +191,15 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
             }
             // If a client has changed the libraries since they were read, merge again.
             if self.strings.ended.pop_back_if(|(_, _, outcome)| *outcome == Outcome::Kept).is_none() {
-                return;
+                break;
             }
+        }
+        // The line counts as loaded only once the daemons call its code. Loading it again repeats this step too.
+        if !self.is_restore
+            && let Some((_, _, outcome @ Outcome::Written { .. })) = self.strings.ended.back_mut()
+            && let Err(error) = outdate_copies(self.strings.pipe.connection(), [&record.key])
+        {
+            *outcome = Outcome::Failed(error);
         }
     }
 
@@ -198,9 +212,9 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
             Err(error) => return (put(record), Some(Outcome::Failed(error))),
             Ok(None) => Test::Absent,
             Ok(Some(stored)) => match merge(&stored.value, &record.value) {
-                Ok((value, withdraws_code)) => {
+                Ok(value) => {
+                    self.has_replaced_functions |= value != stored.value;
                     record.value = value;
-                    self.has_replaced_functions |= withdraws_code;
                     Test::Version(stored.version)
                 }
                 Err(problem) => return (put(record), Some(Outcome::Invalid(problem))),

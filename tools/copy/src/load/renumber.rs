@@ -6,6 +6,7 @@ use haystack_wire::slot::slot_of;
 use haystack_wire::unacked::ownerless_key;
 
 use super::batch::{Content, Line};
+use crate::code;
 use crate::lines::{BadLine, Record};
 
 /// Rewrites the keys of a load for the target database.
@@ -33,7 +34,7 @@ impl Renumbering {
                 let problem = "its elements cannot be redelivered, because its hash tag does not match its queue. Push \
                                them to the queue instead";
                 *content = Content::Bad(BadLine::Other(problem.to_owned()));
-            } else if let Some(database) = Database::showing(named) {
+            } else if let Some(database) = Database::showing(named).or_else(|| code::database_of(named)) {
                 let source = *self.source.get_or_insert(database);
                 if database != source {
                     return Err(format!(

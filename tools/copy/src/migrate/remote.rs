@@ -156,6 +156,11 @@ impl Remote {
         self.nodes.iter().position(|it| it.slots == earlier.nodes[node].slots)
     }
 
+    /// The database that the URL names, if any.
+    pub(super) fn database(&self) -> Option<u32> {
+        self.nodes.first()?.endpoint.access.database
+    }
+
     /// The selected databases, including empty ones. `is_strict` is that of [`databases::find`].
     pub(super) fn shards(&self, is_strict: bool) -> Result<Vec<Shard<'_>>, Failure> {
         let mut shards = Vec::new();

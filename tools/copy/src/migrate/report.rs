@@ -356,8 +356,7 @@ impl Report {
         }
         if self.libraries > 0 {
             text += &format!(
-                "\nfunction libraries of the source ({}) were NOT copied. Those of confined users never are, nor any \
-                 with --prefix or a confined key",
+                "\nfunction libraries of the source ({}) were NOT copied. None are with --prefix or a confined key",
                 self.libraries
             );
         }

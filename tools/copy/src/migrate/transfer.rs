@@ -9,6 +9,7 @@ mod import;
 mod libraries;
 mod locks;
 mod mirror;
+mod scripts;
 mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};

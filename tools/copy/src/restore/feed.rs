@@ -45,7 +45,8 @@ pub fn write_all(
     let mut progress = Progress { meter: Meter::new(), total: summary.totals.keys };
     let (report, read) = thread::scope(|scope| {
         let reader = scope.spawn(move || read(chunks, selection, resumed, interrupted, &sender));
-        let report = Loader::new(connection, receiver, &mut progress).in_bundles().run(&mut writer);
+        let report =
+            Loader::new(connection, receiver, &mut progress).in_bundles().for_restore().run(&mut writer);
         (report, reader.join().expect("the reader does not panic"))
     });
     if let Some(stop) = report.stop {

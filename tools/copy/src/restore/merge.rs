@@ -13,6 +13,7 @@ use super::queues::Queues;
 use super::selection::{Expiries, Selection};
 use crate::backup::{Source, Summary};
 use crate::failure::Failure;
+use crate::functions::{is_registry, outdate_copies};
 use crate::lines::Record;
 use crate::meter::Meter;
 use crate::writer::unacked::{Unacked, holds_unacked};
@@ -140,7 +141,13 @@ impl<'a> Merge<'a> {
                 batch.into_iter().partition(|record| self.queues.skips(&record.key));
             skipped.iter().filter(|record| record.is_last()).for_each(|unacked| self.skip(unacked));
             let outcomes = self.writer.write(self.connection, &batch, &|ms| self.selection.remaining_ms(ms));
+            // This includes the kept ones, which an interrupted run may have written.
+            let registries =
+                Vec::from_iter(batch.iter().filter(|it| is_registry(it)).map(|it| it.key.clone()));
             batch.into_iter().zip(outcomes).for_each(|(record, outcome)| self.count(record, outcome));
+            if self.tally.stop.is_none() {
+                self.tally.stop = outdate_copies(self.connection, &registries).err();
+            }
             if self.tally.stop.is_none() {
                 self.tally.conflicts.compare(self.connection);
             }

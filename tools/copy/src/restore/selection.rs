@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use crate::archive::Header;
 use crate::clock::{now, unix_ms};
+use crate::code;
 use crate::context::say;
 use crate::failure::{Exit, Failure};
 use crate::lines::Record;
@@ -73,7 +74,10 @@ impl<'a> Selection<'a> {
     pub(super) fn matches(&self, record: &Record) -> bool {
         // Elements that await their acknowledgement are restored with their queue.
         let key = unacked_queue(&record.key).unwrap_or(&record.key);
-        self.scope.as_ref().is_none_or(|prefix| is_listed(prefix, key))
+        self.scope.as_ref().is_none_or(|prefix| match code::database_of(key) {
+            Some(database) => code::whole_database(prefix) == Some(database),
+            None => is_listed(prefix, key),
+        })
     }
 
     /// Whether the key would have expired by now in the original cluster.

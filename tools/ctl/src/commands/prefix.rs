@@ -10,7 +10,7 @@ use bytes::Bytes;
 use haystack_client::{BlockingClient, Entry, ListOptions};
 use haystack_copy::lines;
 use haystack_status::json;
-use haystack_wire::database::{COMMON_PREFIX, Database};
+use haystack_wire::database::Database;
 use haystack_wire::message::client::KEY_LIMIT;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -80,9 +80,10 @@ pub(crate) fn list(asked: &List, context: &Context) -> Result<Exit, Failure> {
 
 /// Names the first of databases 1 to 15 that has keys, so that an empty listing is not mistaken for an empty cluster.
 fn suggest_database(client: &BlockingClient) {
-    if let Some(Ok(entry)) = client.list_with(ListOptions::prefix(COMMON_PREFIX).keys_only()).next()
-        && let number @ 1.. = Database::split(&entry.key).0.number()
-    {
+    let has_keys = |database: &Database| {
+        matches!(client.list_with(ListOptions::prefix(database.prefix()).keys_only()).next(), Some(Ok(_)))
+    };
+    if let Some(number) = Database::all().skip(1).find(has_keys).map(Database::number) {
         say(&format!("database 0 is empty, but database {number} has keys: pass --db {number}"));
     }
 }

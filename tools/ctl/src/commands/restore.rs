@@ -145,6 +145,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
         );
         Failure::new(Exit::Unknown, message)
     })?;
+    haystack_copy::stamp_restored_libraries(context);
 
     let elapsed = now() - start;
     say(&format!("restored {} from {name} in {:.2} s", describe(written), elapsed.as_secs_f64()));

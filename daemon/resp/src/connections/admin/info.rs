@@ -122,7 +122,8 @@ fn memory(session: &Session, shared: &Shared) -> String {
     let accounted = shown(shared.pool.memory().accounted());
     let limit = shared.config.memory_limit;
     let ceiling = shared.pool.memory().effective_ceiling();
-    let (libraries, functions) = shared.functions.counts(session.user.as_deref(), session.functions.as_ref());
+    let (libraries, functions) =
+        shared.functions.counts(session.layers(shared.backend.level), session.functions.as_ref());
     let mut text = fields! {
         used_memory: used,
         used_memory_human: human(used),

@@ -11,9 +11,9 @@ use crate::connections::admin::Announcement;
 use crate::connections::blocking::Blocked;
 use crate::connections::changes::Call;
 use crate::connections::clients::Effects;
-use crate::connections::functions::{Found, Purpose};
+use crate::connections::functions::Found;
 use crate::connections::pipeline::Request;
-use crate::connections::work::{Form, Work};
+use crate::connections::work::{Form, Needy, Work};
 use crate::execution::backend::Failure;
 use crate::execution::scan::{Status, Walk};
 use crate::execution::task::Task;
@@ -29,12 +29,13 @@ pub(crate) struct Walking {
     pub(crate) may_overlap: bool,
 }
 
-/// A running read of function libraries, after which its request is dispatched again.
+/// A running read of function libraries.
 #[derive(Debug)]
 pub(crate) struct Lookup {
     pub(crate) task: Task<Result<Found, Failure>>,
-    pub(crate) purpose: Purpose,
-    pub(crate) request: Request,
+    /// Whether the command goes on without the libraries if they are slow to arrive.
+    pub(crate) is_optional: bool,
+    pub(crate) needy: Needy,
 }
 
 /// A reply or a transaction that must not overtake its effects on other connections.
@@ -88,15 +89,16 @@ pub(crate) enum Awaited {
 
 impl Awaited {
     /// Whether a unit is running, or about to.
-    pub(crate) const fn is_work(&self) -> bool {
-        matches!(
-            self,
-            Self::Unit(_)
-                | Self::Fence(..)
-                | Self::Trackers(_)
-                | Self::Input(_)
-                | Self::Move(_)
-                | Self::Effects(_)
-        )
+    pub(crate) fn is_work(&self) -> bool {
+        matches!(self, Self::Libraries(lookup) if matches!(lookup.needy, Needy::Unit(..)))
+            || matches!(
+                self,
+                Self::Unit(_)
+                    | Self::Fence(..)
+                    | Self::Trackers(_)
+                    | Self::Input(_)
+                    | Self::Move(_)
+                    | Self::Effects(_)
+            )
     }
 }

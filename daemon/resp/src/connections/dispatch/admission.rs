@@ -1,6 +1,8 @@
 //! Checks a request, and makes it wait for whatever it needs before it can run.
 
 use bytes::Bytes;
+use haystack_commands::native::{Native, Output};
+use haystack_commands::op::Op;
 use haystack_commands::protocol::Reply;
 use haystack_commands::table::{Alone, Command, Kind, Local, PubSub};
 
@@ -11,6 +13,7 @@ use crate::connections::scripts::is_flush;
 use crate::connections::shared::Shared;
 use crate::connections::statistics::Figure;
 use crate::connections::work::{Form, Work};
+use crate::execution::unit::Step;
 
 impl Connection {
     /// Returns the request's command, if this connection may run it here.
@@ -126,7 +129,10 @@ impl Connection {
         if needs_map {
             return shared.topology().is_none().then(|| Work::Map(resumed()));
         }
-        let read = shared.scripts.lookup(&self.session, command, words)?;
-        Some(Work::Unit(self.unit(vec![read]), Form::Lookup(resumed())))
+        let keys = shared.scripts.lacking(&self.session, command, words);
+        (!keys.is_empty()).then(|| {
+            let read = Step::Op(Op::Native(Native::read_each(keys.iter().cloned(), Output::Values)));
+            Work::Unit(self.unit(vec![read]), Form::Lookup(resumed(), keys))
+        })
     }
 }

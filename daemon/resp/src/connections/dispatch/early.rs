@@ -51,7 +51,10 @@ impl Connection {
         let deadline = self.session.library.deadline(shared.config.timeout, self.arrival.sent_at, shared.now);
         let mut unit = Unit::new(self.id, self.run.range(sent..).cloned().collect(), deadline);
         unit.kind = self.run.kind(sent..self.run.len());
-        if shared.executor.may_follow(&shared.backend, earlier, &mut unit) {
+        if self.bind(shared, &mut unit, None).is_ok()
+            && unit.writes()
+            && shared.executor.may_follow(&shared.backend, earlier, &mut unit)
+        {
             unit.owner = shared.executor.next_owner(&shared.backend);
             unit.order = Order { name: None, after: Some(earlier) };
             self.flights.early.push_back(Early {

@@ -136,7 +136,7 @@ impl Connection {
     /// Sends the unit of a large request to the bulk lane, with the request's reservation.
     #[cold]
     pub(super) fn attach_intake(&mut self, unit: &mut Unit, form: &Form) {
-        if let Some(intake) = self.intake.take_if(|_| !matches!(form, Form::Lookup(_))) {
+        if let Some(intake) = self.intake.take_if(|_| !matches!(form, Form::Lookup(..))) {
             let bulk = unit.make_bulk();
             bulk.reservation = Some(intake.reservation);
             bulk.request_bytes = intake.granted;

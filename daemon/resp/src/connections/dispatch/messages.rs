@@ -25,7 +25,7 @@ impl Connection {
             let failure = Failure::timeout(
                 "the partition that carries pub/sub did not answer; see `haystackctl status`",
             );
-            self.fail(shared, &Form::Lookup(request), &failure);
+            self.fail(shared, &Form::Lookup(request, Vec::new()), &failure);
         }
     }
 

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
 use haystack_commands::buffer::Listing;
-use haystack_commands::functions::{SHARED, registry_key};
 use haystack_commands::op::Op;
 use haystack_commands::protocol::{OK, Reply};
 use haystack_instrument::mutate;
@@ -13,7 +12,6 @@ use crate::connections::alarms::Alarm;
 use crate::connections::blocking::Next;
 use crate::connections::config::Port;
 use crate::connections::connection::{Awaited, Connection, Walking};
-use crate::connections::functions::Purpose;
 use crate::connections::pipeline::Budget;
 use crate::connections::shared::Shared;
 use crate::connections::work::{ADMITTED, Form, Work};
@@ -122,7 +120,11 @@ impl Connection {
         }
         let is_lost = match work {
             Work::Unit(unit, _) => unit.lost_key(&shared.backend).is_some(),
-            Work::Libraries(_) | Work::Change(..) => shared.backend.is_lost(&registry_key(SHARED)),
+            Work::Libraries(read) => {
+                let (layers, purpose, _) = &**read;
+                purpose.keys(layers).iter().chain(purpose.stamp()).any(|key| shared.backend.is_lost(key))
+            }
+            Work::Change(_, layers) => layers.own().iter().any(|key| shared.backend.is_lost(key)),
             _ => false,
         };
         if is_lost {
@@ -133,6 +135,7 @@ impl Connection {
     }
 
     pub(super) fn start(&mut self, shared: &mut Shared, work: Work) {
+        let work = self.with_code(shared, work);
         let writes = work.may_write();
         let Some(work) = self.unless_moving(shared, work) else { return };
         if let Work::Blocking(command) = work {
@@ -189,9 +192,9 @@ impl Connection {
                 shared.backend.submit(owner, map_request(), self.deadline);
                 Awaited::Map(request)
             }
-            Work::Libraries(request) => return self.look_up_functions(shared, request, Purpose::Use),
-            Work::Change(change, owner) => {
-                let task = change.into_task(&shared.backend, owner, self.session.port);
+            Work::Libraries(read) => return self.look_up_functions(shared, *read),
+            Work::Change(change, layers) => {
+                let task = change.into_task(*layers, self.session.port);
                 return self.run_task(shared, task, None);
             }
         });
@@ -357,9 +360,18 @@ impl Connection {
             _ => return,
         };
         self.arrival.active_at = shared.now;
-        self.arrival.is_writing &= matches!(done, Ok(_) | Err(Failure::Uncertain(_)));
-        let has_succeeded = done.is_ok();
+        let has_succeeded = done.as_ref().is_ok_and(|done| !matches!(done, Done::Outdated(_)));
+        self.arrival.is_writing &= has_succeeded || matches!(done, Err(Failure::Uncertain(_)));
+        if let Ok(Done::Outdated(unit)) = done {
+            self.end_tracked_unit(shared, false);
+            return self.rebind(shared, *unit, form);
+        }
         self.answer(shared, form, done);
+        self.end_tracked_unit(shared, has_succeeded);
+    }
+
+    #[inline]
+    fn end_tracked_unit(&mut self, shared: &mut Shared, has_succeeded: bool) {
         let invalidations =
             self.cache.end_unit(&mut shared.tracking, &shared.backend, self.id, has_succeeded);
         for invalidation in invalidations.into_iter().flatten() {
@@ -381,6 +393,7 @@ impl Connection {
             (Form::Run(count), Err(Failure::Refused(_)))
                 if !self.run.is_one_part(count) && self.life.is_abandoned() => {}
             (form, Err(failure)) => self.fail(shared, &form, &failure),
+            (_, Ok(Done::Outdated(_))) => unreachable!("an outdated unit runs again"),
             (_, Ok(Done::Aborted)) => {
                 let reply = self.abort_for_watches();
                 self.reply(&reply);
@@ -411,12 +424,12 @@ impl Connection {
             (Form::Load(loads), Ok(Done::Replies(replies))) => {
                 self.reply(&loads.finish(&shared.scripts, replies)[0])
             }
-            (Form::Library(load, owner), Ok(Done::Replies(mut replies))) => {
+            (Form::Library(load, layers), Ok(Done::Replies(mut replies))) => {
                 let change = load.into_change(replies.swap_remove(0));
-                self.begin(shared, Work::Change(Box::new(change), owner), ADMITTED);
+                self.begin(shared, Work::Change(Box::new(change), layers), ADMITTED);
             }
-            (Form::Lookup(request), Ok(Done::Replies(replies))) => {
-                shared.scripts.cache_found(shared.now, &replies, self.started);
+            (Form::Lookup(request, keys), Ok(Done::Replies(replies))) => {
+                shared.scripts.cache_found(shared.now, &keys, &replies, self.started);
                 self.input.held = Some(request);
             }
             (Form::Run(count), Ok(Done::Replies(replies))) if self.lacks_room_for(shared, &replies) => {

@@ -17,7 +17,6 @@ use haystack_commands::protocol::{OK, Parsed, Reply, size_of_words};
 use haystack_commands::table::{Alone, Command, Kind, Local};
 
 use crate::connections::connection::Connection;
-use crate::connections::functions::is_call;
 use crate::connections::pipeline::{Request, Stepless};
 use crate::connections::scripts::Loads;
 use crate::connections::session::Exec;
@@ -78,7 +77,6 @@ impl Connection {
             }
         }
         self.session.database = answered_database;
-        self.session.functions = None;
     }
 
     /// Adds a request to the run, and takes its words. `None` if it is invalid or must wait.
@@ -100,7 +98,6 @@ impl Connection {
             Kind::Data(_) | Kind::Eval { .. } | Kind::Alone(Alone::Script) if !is_in_transaction => {
                 let step = match command.kind {
                     Kind::Alone(_) => self.reload(shared, words)?,
-                    _ if is_call(command) && !self.view_functions(shared, command, words) => return None,
                     _ => self.step(shared, command, words).ok()?,
                 };
                 if as_blocking(&step).is_some() || !self.cache.may_track_together(self.run.get(0)?, &step) {
@@ -119,7 +116,6 @@ impl Connection {
             }
             Kind::Exec => {
                 self.may_join_transaction(shared, command).then_some(())?;
-                self.view_functions(shared, command, words).then_some(())?;
                 self.running.push(command, take(words));
                 self.join_transaction(shared);
             }
@@ -149,8 +145,12 @@ impl Connection {
     pub(super) fn reload(&self, shared: &Shared, words: &[Bytes]) -> Option<Step> {
         let is_load = self.intake.is_none() && words[1].eq_ignore_ascii_case(b"load");
         let context = is_load.then(|| shared.context(&self.session))?;
-        let step = shared.scripts.script_step(&self.session, context, words, &mut Loads::default()).ok()?;
-        matches!(&step, Step::Script(call) if shared.scripts.has(&call.hash)).then_some(step)
+        let step = shared
+            .scripts
+            .script_step(&self.session, (context, shared.backend.level), words, &mut Loads::default())
+            .ok()?;
+        matches!(&step, Step::Script(call) if shared.scripts.has(call.scope.script_store, call.hash))
+            .then_some(step)
     }
 
     /// Whether the connection gets pushes or is shown to monitors. Both have their order by the commands that begin.
@@ -183,7 +183,7 @@ impl Connection {
             && multi.queued.iter().all(|(command, words)| self.may_join(shared, command, words))
             && self.intake.is_none()
             && !self.is_observed(shared)
-            && shared.scripts.lookup(&self.session, command, &[]).is_none()
+            && shared.scripts.lacking(&self.session, command, &[]).is_empty()
     }
 
     /// Ends the open transaction, and adds it to the run.

@@ -110,9 +110,12 @@ impl Connection {
                 _ if defers && deferrable(command).is_some() => continue,
                 Kind::Local(local) => self.local(shared, local, words).map(Step::Reply),
                 Kind::PubSub(_) => self.pubsub(shared, command, words).map(Step::Reply),
-                Kind::Alone(Alone::Script) => {
-                    shared.scripts.script_step(&self.session, context, words, &mut loads)
-                }
+                Kind::Alone(Alone::Script) => shared.scripts.script_step(
+                    &self.session,
+                    (context, shared.backend.level),
+                    words,
+                    &mut loads,
+                ),
                 Kind::Alone(alone) if alone.is_listing() => {
                     self.session.listing(command, words).map(|listing| Step::Op(Op::List(Box::new(listing))))
                 }
@@ -132,6 +135,10 @@ impl Connection {
             if command.kind == Kind::Local(Local::Client) {
                 // CLIENT may examine every connection for a short reply, so this bounds its time too.
                 reply_bytes += shared.pool.open_connections() * size_of::<usize>();
+            }
+            if command.kind == Kind::Local(Local::Function) {
+                // The same goes for a pattern that few libraries match.
+                reply_bytes += self.inspection_cost(words);
             }
             if reply_bytes > RESULT_BYTES_MAX + bytes {
                 return Err(Limit::DataSize.error(format!(

@@ -1,18 +1,15 @@
-//! `FUNCTION LOAD`, `DELETE` and `FLUSH`, which replace a registry on condition that it has not changed.
-
-use std::time::Duration;
+//! `FUNCTION LOAD`, `DELETE` and `FLUSH`, which replace registries on condition that they have not changed.
 
 use bytes::Bytes;
-use haystack_client_core::data::Answer;
-use haystack_commands::functions::{LEASE, Library, Registry, SHARED, decode_functions};
+use haystack_commands::functions::{Library, Owner, decode_functions};
 use haystack_commands::protocol::{Limit, OK, Reply, echoed};
-use haystack_instrument::mutate;
-use haystack_wire::message::data::Verdict;
+use haystack_wire::database::Database;
 
-use super::reads::{decode, items, request};
+use super::stored::{Edited, administered, commit, decode, read};
+use super::{Layers, previous};
 use crate::connections::config::Port;
-use crate::execution::backend::{Backend, Failure};
-use crate::execution::task::{Call, Io, Task};
+use crate::execution::backend::Failure;
+use crate::execution::task::{Io, Task};
 
 /// A `FUNCTION LOAD` whose source an interpreter is examining.
 #[derive(Debug)]
@@ -43,75 +40,94 @@ impl Load {
     }
 }
 
+/// The error for a `LOAD REPLACE` that would add a shared library, although it was probably meant for a database's.
+async fn misdirected(io: &Io, library: &Library) -> Result<Option<Reply>, Failure> {
+    for database in Database::all() {
+        let stored = read(io, &Owner::Database(database).key()).await?;
+        // A database's damaged libraries must not stop the other users.
+        let registry = decode(stored.as_ref()).unwrap_or_default();
+        if registry.library(library.name()).is_some_and(|own| own != library) {
+            let number = database.number();
+            return Ok(Some(Reply::error(format!(
+                "ERR database {number} has its own library '{}'; send SELECT {number} to replace that one, or omit \
+                 REPLACE to add a shared one for the other databases",
+                echoed(library.name())
+            ))));
+        }
+    }
+    Ok(None)
+}
+
 impl Change {
-    /// Returns the reply, and whether the registry has changed.
+    /// Changes a user's registries, of which `home` takes a new library, and returns the reply.
     ///
     /// A cluster client sends each change to every primary, and expects all to succeed. On its port, it is therefore no
     /// error if the change is in effect already.
-    fn apply(&self, registry: &mut Registry, port: Port) -> Result<(Reply, bool), Reply> {
+    fn apply(&self, registries: &mut [Edited], home: usize, port: Port) -> Result<Reply, Reply> {
         let may_repeat = port == Port::Cluster;
         match self {
-            Self::Load(Load { name, source, replaces: false }, _)
-                if registry.library(name).is_some_and(|old| !may_repeat || old.source() != source) =>
+            Self::Load(Load { name, source, replaces }, library) => {
+                let mut existing = registries.iter().enumerate();
+                let old = existing.find_map(|(at, it)| Some((at, it.registry.library(name)?)));
+                if old.is_some_and(|(_, old)| !replaces && (!may_repeat || old.source() != source)) {
+                    return Err(Reply::error(format!("ERR Library '{}' already exists", echoed(name))));
+                }
+                let target = old.map_or(home, |(at, _)| at);
+                let library = library.clone()?;
+                // A function in an earlier registry would hide the new one.
+                registries[..target].iter().try_for_each(|it| it.registry.check_names(&library))?;
+                registries[target].is_changed = registries[target].registry.insert(library)?;
+                Ok(Reply::Bulk(name.clone()))
+            }
+            Self::Delete(name) => {
+                // Deleting a database's library must not delete a shared one of its name too.
+                let found = registries.iter_mut().find_map(|it| it.registry.remove(name).then_some(it));
+                match found {
+                    Some(registry) => registry.is_changed = true,
+                    None if may_repeat => {}
+                    None => return Err(Reply::error("ERR Library not found")),
+                }
+                Ok(OK)
+            }
+            Self::Flush => Ok(OK),
+        }
+    }
+
+    /// The task that changes a user's registries.
+    pub(crate) fn into_task(self, layers: Layers, port: Port) -> Task<Result<Reply, Failure>> {
+        Task::new(move |io| self.run(io, layers, port))
+    }
+
+    async fn read_registries(&self, io: &Io, layers: &Layers) -> Result<Vec<Edited>, Failure> {
+        let mut keys = layers.own().to_vec();
+        if !matches!(self, Self::Load(..)) {
+            keys.extend(administered(io, layers).await?);
+        }
+        let mut registries = Vec::new();
+        for key in &keys {
+            registries.push(match self {
+                Self::Flush => Edited::emptied(io, key).await?,
+                _ => Edited::read(io, key).await?,
+            });
+        }
+        Ok(registries)
+    }
+
+    async fn run(self, io: Io, layers: Layers, port: Port) -> Result<Reply, Failure> {
+        loop {
+            let mut registries = self.read_registries(&io, &layers).await?;
+            if let Self::Load(Load { name, replaces: true, .. }, Ok(library)) = &self
+                && !layers.grant.is_confined()
+                && registries.iter().all(|it| it.registry.library(name).is_none())
+                && let Some(error) = misdirected(&io, library).await?
             {
-                Err(Reply::error(format!("ERR Library '{}' already exists", echoed(name))))
+                return Ok(error);
             }
-            Self::Load(load, library) => {
-                Ok((Reply::Bulk(load.name.clone()), registry.insert(library.clone()?)?))
-            }
-            Self::Delete(name) if registry.remove(name) => Ok((OK, true)),
-            Self::Delete(_) if may_repeat => Ok((OK, false)),
-            Self::Delete(_) => Err(Reply::error("ERR Library not found")),
-            Self::Flush => Ok((OK, registry.clear())),
-        }
-    }
-
-    /// The task that changes an owner's registry.
-    pub(crate) fn into_task(
-        self,
-        backend: &Backend,
-        owner: String,
-        port: Port,
-    ) -> Task<Result<Reply, Failure>> {
-        let lease = LEASE;
-        mutate!(backend, FunctionLeaseIgnored => let lease = Duration::ZERO);
-        Task::new(move |io| self.run(io, owner, port, lease))
-    }
-
-    /// Returns the reply once no gateway can contradict it.
-    async fn run(self, io: Io, owner: String, port: Port, lease: Duration) -> Result<Reply, Failure> {
-        let (reply, mut registry, version) = loop {
-            let read = request(std::slice::from_ref(&owner), true, false);
-            let item = items(io.call(Call::Request(read)).await)?.pop().flatten();
-            let version = item.as_ref().map(|item| item.version);
-            let (mut registry, is_damaged) = match decode(item.as_ref()) {
-                Err(_) if matches!(self, Self::Flush) => (Registry::default(), true),
-                registry => (registry?, false),
-            };
-            let (reply, has_changed) = self.apply(&mut registry, port).unwrap_or_else(|error| (error, false));
-            if !has_changed && !is_damaged {
-                break (reply, registry, version);
-            }
-            // A new function of a confined user may hide a shared one, which its gateways would go on calling.
-            registry.is_unsettled |= is_damaged || owner != SHARED;
-            let transaction = match registry.replacing(&owner, version) {
-                Ok(transaction) => transaction,
-                Err(error) => return Ok(error),
-            };
-            match io.call(Call::Request(transaction.into())).await? {
-                Answer::Executed { at, verdict: Verdict::Then(_) } => break (reply, registry, Some(at)),
-                Answer::Executed { verdict: Verdict::Otherwise(_), .. } | Answer::NeverApplies => {}
-                _ => return Err(Failure::unexpected()),
-            }
-        };
-        // The change that has unsettled the registry may be another client's, or one whose reply was lost.
-        if std::mem::take(&mut registry.is_unsettled) {
-            io.sleep(lease).await;
-            // This only spares later changes the wait, so its outcome does not matter.
-            if let Ok(transaction) = registry.replacing(&owner, version) {
-                drop(io.call(Call::Request(transaction.into())).await);
+            let reply = self.apply(&mut registries, layers.home(), port).unwrap_or_else(|error| error);
+            if commit(&io, &registries).await? {
+                previous::outlast_copies(&io, layers.level).await;
+                return Ok(reply);
             }
         }
-        Ok(reply)
     }
 }

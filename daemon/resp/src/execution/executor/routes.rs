@@ -100,6 +100,12 @@ impl Routes {
             || self.expects(backend.now, unit, Decline::Publishes)
     }
 
+    /// A key of the partition that will probably decide a unit's commit.
+    pub(super) fn expected_primary<'a>(&self, backend: &Backend, unit: &'a Unit) -> &'a Bytes {
+        let strays = self.expects(backend.now, unit, Decline::Spans) || self.expects_post(backend, unit);
+        unit.primary_key().filter(|_| !strays).unwrap_or_else(|| last_key())
+    }
+
     /// Gives an open unit its anchor, or decides that it stays here.
     pub(super) fn choose(&mut self, backend: &Backend, unit: &mut Unit, is_busy: impl Fn(&Bytes) -> bool) {
         let would_miscount = self.expects(backend.now, unit, Decline::Counts)

@@ -115,10 +115,10 @@ impl Txn {
             self.units.iter().all(Unit::must_park) && self.evaluation.results.len() == self.units.len();
         if then.is_empty() && !publishes {
             if !self.scopes.is_empty() && self.unisolated().next().is_none() {
-                return self.check_scopes(cx);
+                return self.prove_code(cx);
             }
             if self.scopes.is_empty() && (self.attempt.is_atomic || is_silent) {
-                return self.check_scopes(cx);
+                return self.prove_code(cx);
             }
             // Behind predecessors, a commit of the conditions alone validates the reads, and lets the next transaction start.
             if !self.attempt.link.has_predecessors() {
@@ -131,6 +131,7 @@ impl Txn {
             return Err(Failure::too_large(&self.inputs.limits));
         }
         let conditions = self.conditions(&then);
+        mutate!(cx.backend, CommitOmitsStamps => let conditions = self.omit_stamps(conditions));
         mutate!(cx.backend, LatchReplacesValidation => let conditions = self.omit_under_latch(conditions));
         mutate!(cx.backend, DiscoveredKeyUnchecked => let conditions = self.omit_discovered(conditions));
         mutate!(cx.backend, PipeliningIgnoresVersion => let conditions = Self::omit_pipelined(conditions));
@@ -273,7 +274,7 @@ impl Txn {
                     return Ok(Progress::Done);
                 }
                 self.conflicts += 1;
-                Ok(self.take_latch(cx))
+                Ok(self.on_conflict(cx))
             }
             _ => Err(Failure::Uncertain(None)),
         }
@@ -282,7 +283,7 @@ impl Txn {
     pub(super) fn on_validated(&mut self, cx: &mut Context<'_>, round: &Round) -> TxnResult {
         let changed = changed_keys(self.unisolated(), round);
         if changed.is_empty() {
-            self.check_scopes(cx)
+            self.prove_code(cx)
         } else if (self.policy().commits_in_parts || self.latch.is_held() && self.absences().is_empty())
             && self.unisolated().map(|(_, seen)| seen.version()).eq(round.seen.iter().map(Seen::version))
         {

@@ -143,6 +143,9 @@ impl Evaluation {
                     self.end_step(unit, reply);
                 }
                 Some(Step::Reply(reply)) => self.end_step(unit, reply.clone()),
+                Some(Step::Script(call)) if let Some(error) = call.error() => {
+                    self.end_step(unit, error.clone())
+                }
                 Some(Step::Script(_)) => return false,
                 None => self.end_unit(),
             }
@@ -260,7 +263,7 @@ impl Evaluation {
         });
         positions.take_while(|at| self.end.is_none_or(|end| *at < end)).map_while(|at| {
             match &units[at.0].steps[at.1] {
-                Step::Script(call) => Some((&**call, self.seed_at(at))),
+                Step::Script(call) if call.error().is_none() => Some((&**call, self.seed_at(at))),
                 _ => None,
             }
         })

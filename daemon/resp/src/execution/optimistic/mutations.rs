@@ -30,6 +30,10 @@ impl Txn {
         if self.latch.is_held() { Vec::new() } else { conditions }
     }
 
+    pub(super) fn omit_stamps(&self, conditions: Vec<Condition>) -> Vec<Condition> {
+        conditions.into_iter().filter(|it| self.inputs.seen.contains_key(&it.key)).collect()
+    }
+
     pub(super) fn omit_discovered(&self, conditions: Vec<Condition>) -> Vec<Condition> {
         conditions.into_iter().filter(|it| !self.inputs.discovered.contains(&it.key)).collect()
     }

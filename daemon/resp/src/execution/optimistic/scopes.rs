@@ -270,10 +270,11 @@ impl Txn {
             let needed: BTreeSet<_> = then.iter().flat_map(keys_built_on).collect();
             conditions.retain(|it| !self.scopes.covers(&it.key) || needed.contains(&it.key));
         }
+        conditions.extend(self.proofs.conditions());
         conditions
     }
 
-    /// Ends a transaction without writes, whose keys outside its scopes are validated.
+    /// Ends a transaction without writes, of which all but its scopes is validated.
     pub(super) fn check_scopes(&mut self, cx: &mut Context<'_>) -> TxnResult {
         let checks = match self.latch.id {
             Some(latch) if !self.scopes.is_empty() => self.scopes.checks(latch),

@@ -207,7 +207,7 @@ fn mirror_deletes_what_the_source_no_longer_has_but_only_in_the_imported_databas
     import(&cluster, &redis.address, 0);
     redis.run("FLUSHALL; SELECT 0; SET list3 text");
 
-    let script_line = format!("{{haystack}}.script.{script}\n");
+    let script_line = format!("{{haystack}}.script.{script}\n{{haystack}}.script.index\n");
     let deleted = |rest| import(&cluster, &format!("{}{rest} --mirror", redis.address), 0)["deleted"].clone();
     let keys = || [0, 1, 2].map(|db| ok(&cluster, &format!("list --db {db}")).replace(&script_line, ""));
     assert_eq!(deleted("/0"), 2504);

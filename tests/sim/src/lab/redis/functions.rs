@@ -1,4 +1,4 @@
-//! A gateway's copy of a function library does not outlive the reply to its replacement.
+//! A gateway's copy of a function library does not outlive the reply to its replacement, whatever the clocks do.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -25,7 +25,8 @@ fn load(version: i64) -> Command {
     [command("FUNCTION LOAD REPLACE"), vec![source]].concat()
 }
 
-/// A daemon whose client keeps calling a function is cut off just before another daemon replaces it.
+/// A daemon whose client keeps calling a function is cut off just before another daemon replaces it. In half of
+/// the runs, its gateway is suspended too, so that its clock shows no time to have passed.
 pub(crate) fn a_library_replaced_behind_a_cut(seed: u64, mutations: Mutations) -> Check {
     let mut sim = lab::start(seed, scenario(seed, 1, mutations), mutations)?;
     connect(&mut sim, 0, |mut io| async move { succeed(&mut io, vec![load(1)]).await.map(drop) });
@@ -55,12 +56,23 @@ pub(crate) fn a_library_replaced_behind_a_cut(seed: u64, mutations: Mutations) -
     let cut =
         Vec::from_iter(links(&sim.world).into_iter().filter(|ends| ends.iter().any(|end| end.0 == zone)));
     cut.iter().for_each(|[from, to]| sim.world.net.inject(from.1, to.1, LinkFault::Cut));
+    let suspended = (seed & 2 != 0).then(|| sim.world.gateway_hosts().start + zone);
+    if let Some(at) = suspended {
+        let now = sim.world.now();
+        lab::set_paused(&mut sim, at, true);
+        sim.world.hosts[at].clock.stop(now);
+    }
     let loaded = Rc::clone(&acknowledged);
     connect(&mut sim, leader, |mut io| async move {
         succeed(&mut io, vec![load(2)]).await.map(|_| loaded.set(2))
     });
     sim.require(5 * SECONDS, "the replacement", |_| acknowledged.get() == 2)?;
     sim.pass(SECONDS)?;
+    if let Some(at) = suspended {
+        let now = sim.world.now();
+        sim.world.hosts[at].clock.resume(now);
+        lab::set_paused(&mut sim, at, false);
+    }
     cut.iter().for_each(|[from, to]| sim.world.net.revert(from.1, to.1, LinkFault::Cut));
     await_gateways(&mut sim, "a call of the new version")
 }

@@ -5,8 +5,8 @@ use std::io;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use haystack_client::{Connection, Entry, ListOptions};
-use haystack_wire::database::{Database, SCRIPT_PREFIX};
+use haystack_client::{Connection, Entry};
+use haystack_wire::database::Database;
 
 use super::super::remote::{Remote, Shard};
 use super::super::report::Cause;
@@ -34,9 +34,6 @@ impl Transfer<'_> {
             })?;
         }
         self.report.total = counts.values().sum();
-        let scripts =
-            self.client.list_with(ListOptions::prefix(SCRIPT_PREFIX).keys_only()).map_while(Result::ok);
-        self.report.scripts = scripts.count() as u64;
         for (shard, database) in self.paired(&shards) {
             let is_unused = counts.get(&database).is_none_or(|keys| *keys == 0);
             if self.report.is_mirror && is_unused && shard.exists && self.has_keys(shard)? {
@@ -53,8 +50,10 @@ impl Transfer<'_> {
     pub(in super::super) fn export(&mut self, topology: &mut Topology) -> Result<(), Failure> {
         let remote = Rc::clone(&topology.remote);
         say(&format!("exporting about {} to {}", count(self.report.total, "key"), remote.name));
-        self.export_libraries(&remote)?;
         let shards = remote.shards(false)?;
+        let databases = self.paired(&shards).into_iter().map(|(_, database)| database).collect();
+        self.export_libraries(&remote, &databases)?;
+        self.export_scripts(&remote, &databases)?;
         let mut connection = self.context.open()?;
         let (present, absent): (Vec<_>, Vec<_>) =
             self.paired(&shards).into_iter().partition(|it| it.0.exists);

@@ -1,13 +1,17 @@
-//! Copies function libraries. They belong to no database or key, so only a prefix or a confined key leaves them out.
+//! Copies function libraries. Only a prefix or a confined key leaves them out.
 //!
-//! On the cluster's side, these are the shared libraries. An existing library is kept or replaced like an existing key.
+//! An import of one database gives that database its own libraries, and any other writes the shared ones. Redis has one set
+//! for all databases, so an export joins the shared libraries and those of its databases. An existing library is kept or
+//! replaced like an existing key.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 use haystack_client::ListOptions;
-use haystack_commands::functions::{Flags, Function, Library, REGISTRY_PREFIX, Registry, SHARED};
+use haystack_commands::functions::{Flags, Function, Library, Owner, REGISTRY_PREFIX, Registry};
 use haystack_commands::protocol::Reply;
+use haystack_wire::database::Database;
+use haystack_wire::level::Feature;
 use redis::{Value, cmd, from_redis_value};
 
 use super::super::remote::Remote;
@@ -22,6 +26,11 @@ use crate::writer::Mode;
 type Listed = BTreeMap<String, Result<Library, String>>;
 
 const DIFFERS: &str = "the destination has another of that name; pass --overwrite to replace it";
+const CLASHES: &str = "applications have different ones of that name, and Redis holds only one; export each database to its own server";
+
+fn name_of(library: &Library) -> String {
+    String::from_utf8_lossy(library.name()).into_owned()
+}
 
 fn reason(error: Reply) -> String {
     let text = match &error {
@@ -68,6 +77,11 @@ fn list(server: &mut Server) -> Result<Result<Listed, String>, Failure> {
     })
 }
 
+/// Connects to a server's selected database, since another cluster's libraries depend on that.
+fn connect(remote: &Remote, node: usize) -> Result<Server, Failure> {
+    remote.shard(node, remote.database().unwrap_or(0)).connect()
+}
+
 /// Adds libraries to a registry. Returns the names of those that it refuses, each with the reason.
 fn merge(registry: &mut Registry, listed: &Listed, mode: Mode) -> BTreeMap<String, String> {
     let before = registry.clone();
@@ -82,7 +96,7 @@ fn merge(registry: &mut Registry, listed: &Listed, mode: Mode) -> BTreeMap<Strin
             if registry.library(name.as_bytes()).is_some_and(|old| *old != library) {
                 return Err(DIFFERS.to_owned());
             }
-            merged.insert(library).and_then(|_| merged.replacing(SHARED, None)).map_err(reason)
+            merged.insert(library).and_then(|_| merged.stored()).map_err(reason)
         });
         match result {
             Ok(_) => *registry = merged,
@@ -110,7 +124,7 @@ impl Transfer<'_> {
         // The nodes of a Redis Cluster should have the same libraries, but nothing ensures that.
         let mut listed = Listed::new();
         for node in 0..remote.endpoints().count() {
-            match list(&mut remote.shard(node, 0).connect()?)? {
+            match list(&mut connect(remote, node)?)? {
                 Ok(more) => listed.extend(more),
                 Err(reason) => {
                     self.lose_libraries("the function libraries", &reason);
@@ -121,8 +135,15 @@ impl Transfer<'_> {
         if listed.is_empty() && self.libraries.is_empty() {
             return Ok(());
         }
+        let owner = self.imported_database(remote).map_or(Owner::Shared, Owner::Database);
+        let level = self.context.requirement.level();
+        if owner != Owner::Shared && level.is_some_and(|level| !level.has(Feature::DatabaseCode)) {
+            let reason = "a database has its own only from feature level 10 on; finish the upgrade first";
+            self.lose_libraries("the function libraries", reason);
+            return Ok(());
+        }
         let mut refused = BTreeMap::new();
-        functions::change(&mut self.connection, self.context, |registry| {
+        functions::change(&mut self.connection, owner, self.context, |registry| {
             let before = registry.clone();
             let deleted = self.libraries.iter().filter(|name| !listed.contains_key(*name));
             deleted.for_each(|name| _ = registry.remove(name.as_bytes()));
@@ -134,36 +155,76 @@ impl Transfer<'_> {
         Ok(())
     }
 
-    /// Loads the shared libraries into each of the destination's primaries.
-    pub(super) fn export_libraries(&mut self, remote: &Remote) -> Result<(), Failure> {
+    /// The only database that an import writes, unless that is database 0 by default, which most URLs name.
+    fn imported_database(&self, remote: &Remote) -> Option<Database> {
+        self.database.or_else(|| remote.database().filter(|number| *number != 0).and_then(Database::new))
+    }
+
+    /// The libraries that these databases call, by name, and the names of those of which Redis could hold only one version.
+    fn exported_libraries(
+        &self,
+        databases: &BTreeSet<Database>,
+    ) -> Result<(BTreeMap<String, Library>, BTreeSet<String>), Failure> {
+        let mut libraries = BTreeMap::<String, Library>::new();
+        let mut clashes = BTreeSet::new();
+        let mut shared = Registry::default();
+        // Database 0 stores the shared registry.
+        for database in BTreeSet::from_iter(databases.iter().copied().chain([Database::default()])) {
+            for entry in self.client.list_with(ListOptions::prefix(database.key(&REGISTRY_PREFIX.into()))) {
+                let entry = entry.map_err(|error| self.context.client_failure(&error, false))?;
+                let decode = || Registry::decode(&entry.value).ok_or_else(functions::damaged);
+                if entry.key == Owner::Shared.key() {
+                    shared = decode()?;
+                } else if databases.contains(&database) {
+                    for library in decode()?.libraries() {
+                        if libraries.entry(name_of(library)).or_insert_with(|| library.clone()) != library {
+                            clashes.insert(name_of(library));
+                        }
+                    }
+                }
+            }
+        }
+        for library in shared.libraries() {
+            // A database's own library hides a shared one, which only another database would miss.
+            if libraries.entry(name_of(library)).or_insert_with(|| library.clone()) != library
+                && databases.len() > 1
+            {
+                clashes.insert(name_of(library));
+            }
+        }
+        libraries.retain(|name, _| !clashes.contains(name));
+        Ok((libraries, clashes))
+    }
+
+    /// Loads the libraries of these databases into each of the destination's primaries.
+    pub(super) fn export_libraries(
+        &mut self,
+        remote: &Remote,
+        databases: &BTreeSet<Database>,
+    ) -> Result<(), Failure> {
         if functions::is_confined(&mut self.connection) {
             return Ok(());
         }
-        let (shared, _) = functions::read(&mut self.connection, self.context)?;
-        let mut refused = BTreeMap::new();
-        let copied = if self.prefix.is_empty() { shared.libraries() } else { &[] };
+        let (copied, clashes) = self.exported_libraries(databases)?;
+        if !self.prefix.is_empty() {
+            self.report.libraries = (copied.len() + clashes.len()) as u64;
+            return Ok(());
+        }
+        let mut refused = BTreeMap::from_iter(clashes.into_iter().map(|name| (name, CLASHES.to_owned())));
         for node in (0..remote.endpoints().count()).filter(|_| !copied.is_empty()) {
-            let mut server = remote.shard(node, 0).connect()?;
+            let mut server = connect(remote, node)?;
             let existing = list(&mut server)?.unwrap_or_default();
-            for library in copied {
-                let name = String::from_utf8_lossy(library.name()).into_owned();
-                let problem = match existing.get(&name) {
+            for (name, library) in &copied {
+                let problem = match existing.get(name) {
                     Some(Ok(old)) if old.source() == library.source() => None,
                     Some(_) if self.mode == Mode::Keep => Some(DIFFERS.to_owned()),
                     _ => self.load_library(&mut server, library)?,
                 };
-                refused.extend(problem.map(|problem| (name, problem)));
+                refused.extend(problem.map(|problem| (name.clone(), problem)));
             }
         }
         self.report.has_lost_library = false;
         self.report_refused(&refused);
-        // Redis has no libraries for single users, and would let everyone call them.
-        let mut all = 0;
-        for entry in self.client.list_with(ListOptions::prefix(REGISTRY_PREFIX)) {
-            let entry = entry.map_err(|error| self.context.client_failure(&error, false))?;
-            all += Registry::decode(&entry.value).map_or(0, |registry| registry.libraries().len());
-        }
-        self.report.libraries += all.saturating_sub(copied.len()) as u64;
         Ok(())
     }
 

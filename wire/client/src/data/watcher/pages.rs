@@ -1,7 +1,8 @@
 //! The listing queries of a watcher, and their answers.
 
 use bytes::Bytes;
-use haystack_wire::database::reserved_prefix;
+use haystack_wire::database::{Database, reserved_prefix};
+use haystack_wire::internal::is_within_database;
 use haystack_wire::message::data::Pattern;
 use haystack_wire::message::query::Query;
 
@@ -19,21 +20,25 @@ const PAGE_BYTES: u32 = 256 * 1024;
 pub(super) struct Pages {
     pub(super) bytes: u32,
     hides_reserved: bool,
+    /// Whether the same goes for the reserved names within one of databases 1 to 15.
+    is_within_database: bool,
 }
 
 impl Default for Pages {
     fn default() -> Self {
-        Self { bytes: PAGE_BYTES, hides_reserved: false }
+        Self { bytes: PAGE_BYTES, hides_reserved: false, is_within_database: false }
     }
 }
 
 impl Pages {
     pub(super) fn hide_reserved(&mut self, pattern: &Pattern) {
         self.hides_reserved = reserved_prefix(pattern.bytes()).is_none();
+        self.is_within_database = is_within_database(pattern.bytes());
     }
 
     pub(super) fn hides(&self, key: &[u8]) -> bool {
         self.hides_reserved && reserved_prefix(key).is_some()
+            || self.is_within_database && Database::showing(key).is_none()
     }
 
     pub(super) fn query(&self, range: &Range<Since, Buffer>, pattern: &Pattern, after: After) -> Query {

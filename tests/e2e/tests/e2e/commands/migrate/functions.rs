@@ -23,7 +23,7 @@ fn results(connection: &mut redis::Connection) -> [u8; 3] {
 }
 
 #[test]
-fn only_whole_backups_and_dumps_have_the_libraries() {
+fn only_whole_backups_and_dumps_have_the_shared_libraries() {
     let (source, mut redis) = with_redis_port(&[]);
     load(&mut redis, "a", 1);
     call::<()>(&mut redis, "SET {k} v");
@@ -131,6 +131,94 @@ fn a_follower_has_the_libraries_when_it_is_ready_and_their_changes_when_it_ends(
     assert_eq!(results(&mut ours), [0, 2, 2]);
 }
 
+/// A cluster with logins, and the address of its Redis port.
+fn with_logins(password: &tempfile::NamedTempFile) -> (Cluster, String) {
+    std::fs::write(password, "password-of-default").unwrap();
+    let port = ports::address();
+    let file = password.path().to_str().unwrap();
+    (Cluster::found(1, &["--partitions=4", "--resp", &port, "--resp-password-file", file]), port)
+}
+
+/// Adds a user with one database, and connects to that.
+fn application((cluster, port): &(Cluster, String), name: &str, database: u8) -> redis::Connection {
+    let token = ok(cluster, &format!("user add {name} --db {database} --keep-libraries"));
+    let client = redis::Client::open(format!("redis://{name}:{}@{port}/{database}", token.trim())).unwrap();
+    poll("the login", || client.get_connection().ok())
+}
+
+#[test]
+fn libraries_and_scripts_travel_with_their_database() {
+    let [first, second] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+    let [source, target] = [&first, &second].map(with_logins);
+    let dir = tempfile::tempdir().unwrap();
+    for (from, to) in [(0, 6), (5, 0)] {
+        let mut original = application(&source, &format!("app{from}"), from);
+        load(&mut original, "a", 1 + from);
+        let hash: String = call(&mut original, &format!("SCRIPT LOAD return({from})"));
+        let mut copy = application(&target, &format!("app{to}"), to);
+        assert_eq!(results(&mut copy), [0, 0, 0]);
+        run(&target.0, &format!("load --db {to} -"), ok(&source.0, &format!("dump --db {from}")), 0);
+        assert_eq!(results(&mut copy), [1 + from, 0, 0]);
+        assert_eq!(call::<u8>(&mut copy, &format!("EVALSHA {hash} 0")), from);
+    }
+    assert_eq!(ok(&source.0, "list --db 5"), "");
+
+    let file = dir.path().join("backup").display().to_string();
+    ok(&source.0, &format!("backup {file}"));
+    let mut restored = application(&target, "restored", 5);
+    assert_eq!(results(&mut restored), [0, 0, 0]);
+    ok(&target.0, &format!("restore --prefix= --db 5 {file}"));
+    assert_eq!(results(&mut restored), [6, 0, 0]);
+}
+
+#[test]
+fn a_users_libraries_move_to_its_database_unless_that_has_others_of_their_names() {
+    let password = tempfile::NamedTempFile::new().unwrap();
+    let site = with_logins(&password);
+    let cluster = &site.0;
+    let mut earlier = application(&site, "earlier", 9);
+    for (user, number) in [("shop", 1), ("jobs", 2)] {
+        load(&mut earlier, "a", number);
+        load(&mut earlier, ["b", "c"][usize::from(number) - 1], number);
+        let stored = ok(cluster, "dump --json --db 9 --prefix {haystack.db:functions}:");
+        let value = &serde_json::from_str::<Value>(&stored).unwrap()["value"];
+        let record = json!({ "key": format!("{{haystack.db:functions}}{user}"), "value": value });
+        run(cluster, "load -", format!("{record}\n"), 0);
+        call::<()>(&mut earlier, "FUNCTION FLUSH");
+    }
+    let mut shop = application(&site, "shop", 5);
+    assert_eq!(results(&mut shop), [1, 1, 0]);
+    let mut jobs = application(&site, "jobs", 5);
+    assert_eq!((results(&mut jobs), results(&mut shop)), ([2, 1, 2], [1, 1, 2]));
+    assert_eq!(ok(cluster, "list {haystack.db:f"), "{haystack.db:functions}jobs\n");
+    call::<()>(&mut jobs, "FUNCTION DELETE a");
+    assert_eq!((results(&mut jobs), ok(cluster, "list {haystack.db:f")), ([1, 1, 2], String::new()));
+}
+
+#[test]
+#[ignore = "tests/run e2e: needs redis-server"]
+fn each_database_imports_and_exports_its_own_libraries() {
+    let password = tempfile::NamedTempFile::new().unwrap();
+    let site = with_logins(&password);
+    let mut redis = Redis::start(&[]);
+    let address = redis.address.clone();
+    let mut teams = [1, 2].map(|database| application(&site, &format!("team{database}"), database));
+    for database in [1, 2] {
+        load(&mut redis.connection, "a", database);
+        import(&site.0, &format!("{address}/0 --db {database} --overwrite"), 0);
+    }
+    assert_eq!(teams.each_mut().map(results), [[1, 0, 0], [2, 0, 0]]);
+
+    redis.run("FUNCTION FLUSH");
+    load(&mut teams[1], "b", 2);
+    let hash: String = call(&mut teams[0], "SCRIPT LOAD return(7)");
+    assert_eq!(export(&site.0, &address, 1)["left_behind"]["function_libraries"], 1);
+    assert_eq!(results(&mut redis.connection), [0, 2, 0]);
+    export(&site.0, &format!("{address}/1"), 0);
+    assert_eq!(results(&mut redis.connection), [1, 2, 0]);
+    assert_eq!(call::<u8>(&mut redis.connection, &format!("EVALSHA {hash} 0")), 7);
+}
+
 #[test]
 fn a_removed_user_leaves_no_libraries_to_the_next_of_its_name() {
     let cluster = Cluster::found(1, &[]);
@@ -141,7 +229,7 @@ fn a_removed_user_leaves_no_libraries_to_the_next_of_its_name() {
     ok(&cluster, "user remove web");
     ok(&cluster, "user add web --prefix web/");
     run(&cluster, "user add shop", "", 3);
-    assert_eq!(ok(&cluster, "list {haystack.db:"), "{haystack.db:functions}shop\n");
+    assert_eq!(ok(&cluster, "list {haystack.db:f"), "{haystack.db:functions}shop\n");
 }
 
 #[test]

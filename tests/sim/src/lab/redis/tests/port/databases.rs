@@ -50,7 +50,10 @@ fn listings_cover_one_database_across_daemons_splits_and_restarts() {
     let mut redis = store.raw(1);
     assert_eq!(redis.pipeline("SELECT 15; DBSIZE; SELECT 4; DBSIZE; FLUSHALL"), "+OK; :0; +OK; :100; +OK");
     let is_script = |(key, _): &(String, bool)| key.starts_with("{haystack}.script.");
-    store.until("only the script to remain", || matches!(&store.stored_keys()[..], [key] if is_script(key)));
+    store.until(
+        "only the script and its index to remain",
+        || matches!(&store.stored_keys()[..], [first, second] if is_script(first) && is_script(second)),
+    );
 }
 
 #[test]

@@ -37,25 +37,69 @@ fn every_daemon_and_thread_sees_each_change_at_once() {
         check(admin, removal, "+OK");
     }
     expect(NOT_FOUND);
-    store.until("the empty registry to be deleted", || store.stored_keys().is_empty());
+    store.until("the empty registry to be deleted", || store.stored_keys().iter().all(|it| it.0 != REGISTRY));
 }
 
 #[test]
-fn only_a_change_that_withdraws_code_waits() {
+fn a_call_that_waits_during_a_replacement_runs_the_new_code() {
     let store = Store::start();
-    let redis = &mut store.raw(0);
-    let mut waits = |library, body| {
-        let start = store.now();
-        replace(redis, library, library, body);
-        store.now() - start >= 500 * MILLIS
-    };
-    let changes =
-        [("a", "return 1"), ("a", "return 1"), ("a", "return 2"), ("a", "return 2"), ("b", "return 1")];
-    assert_eq!(changes.map(|(library, body)| waits(library, body)), [false, false, true, false, false]);
+    let body = |version| format!("redis.call('SET', keys[1], {version}) return {version}");
+    let mut version = 0;
+    for (database, call, reply) in [
+        (0, "FCALL f 1 k", ":@"),
+        (0, "FCALL f 1 k; FCALL f 1 other", ":@; :@"),
+        (0, "MULTI; FCALL f 1 k; FCALL f 1 other; EXEC", "+OK; +QUEUED; +QUEUED; *2 :@ :@"),
+        (0, "WATCH w; MULTI; FCALL f 1 k; EXEC", "+OK; +OK; +QUEUED; *1 :@"),
+        (5, "FCALL f 1 k", ":@"),
+    ] {
+        let [admin, caller] = &mut [0, 1].map(|daemon| store.raw(daemon));
+        replace(admin, "l", "f", &body(version));
+        check(caller, &format!("SELECT {database}"), "+OK");
+        assert_eq!(caller.pipeline(call), reply.replace('@', &version.to_string()));
+        // The pop holds the calls back until the library has been replaced.
+        send(caller, &format!("BRPOP gate 0; {call}"));
+        version += 1;
+        replace(admin, "l", "f", &body(version));
+        check(admin, &format!("SELECT {database}; RPUSH gate open"), ":1");
+        assert_eq!(read(caller), "*2 $4 gate $4 open");
+        let replies = Vec::from_iter(call.split(';').map(|_| read(caller))).join("; ");
+        assert_eq!(replies, reply.replace('@', &version.to_string()));
+        check(admin, "GET k", &format!("$1 {version}"));
+    }
 }
 
 #[test]
-fn a_load_that_repeats_an_unfinished_one_waits_too() {
+fn a_large_call_runs_the_new_code_too() {
+    let store = Store::start();
+    let [admin, caller] = &mut [0, 1].map(|daemon| store.raw(daemon));
+    let argument = "x".repeat(1 << 20);
+    for version in 1..3 {
+        replace(admin, "l", "f", &format!("return redis.call('INCRBY', keys[1], {version})"));
+        let words = [&["FCALL", "f", "1", "n"][..], &[argument.as_str(); 10]].concat();
+        assert_eq!(caller.ask(&words), format!(":{}", 2 * version - 1));
+    }
+}
+
+#[test]
+fn calls_on_different_keys_neither_latch_nor_span_partitions() {
+    let store = Store::start();
+    replace(&mut store.raw(0), "l", "f", "return redis.call('INCR', keys[1])");
+    let call_all = |words: &[&str]| {
+        store.work(|| {
+            let replies = store.concurrently(12, async |client| {
+                let key = format!("k{client}");
+                call(&mut store.raw(client % 3), &[words, &["1", &key]].concat()).await.line
+            });
+            assert!(replies.iter().all(|reply| reply.starts_with(':')), "{replies:?}");
+        })
+    };
+    call_all(&["FCALL", "f"]);
+    let work = call_all(&["FCALL", "f"]);
+    assert!(work.latches == 0 && work.entries <= 12, "{work:?}");
+}
+
+#[test]
+fn a_load_that_repeats_an_unfinished_one_is_in_effect_when_it_replies() {
     let store = Store::start();
     let [mut first, mut second, mut caller] = [0, 1, 2].map(|daemon| store.raw(daemon));
     replace(&mut first, "l", "f", "return 1");
@@ -118,13 +162,13 @@ fn a_cache_never_evicts_libraries_and_a_full_store_lets_them_go() {
 }
 
 #[test]
-fn a_confined_user_has_its_own_libraries_and_calls_shared_ones_with_its_own_grant() {
+fn users_with_prefixes_have_their_own_libraries_and_call_shared_ones_with_their_own_grant() {
     let store = Settings::single(2).start();
     let users = [
         ("root", "read,write,admin"),
         ("reader", "read"),
         ("web", "read,write,admin own:"),
-        ("twin", "read,write,admin own:"),
+        ("twin", "read,write,admin other:"),
     ];
     store.set_users(&users.map(|(name, grants)| user(name, grants)));
     let [mut root, mut reader, mut web, mut twin] = users.map(|(name, _)| store.login(name));
@@ -143,14 +187,110 @@ fn a_confined_user_has_its_own_libraries_and_calls_shared_ones_with_its_own_gran
     replace(&mut web, "private", "only", "return 1");
     for redis in [&mut root, &mut reader, &mut twin] {
         assert_eq!(redis.pipeline("FCALL run 0 PING; FCALL only 0"), format!("+PONG; {NOT_FOUND}"));
-        assert!(!ask(redis, "FUNCTION LIST WITHCODE").contains("planted"));
     }
+    let sees =
+        [&mut root, &mut reader, &mut twin].map(|it| ask(it, "FUNCTION LIST WITHCODE").contains("planted"));
+    assert_eq!(sees, [true, false, false]);
     check(&mut twin, "FUNCTION FLUSH", "+OK");
     check(&mut web, "FCALL only 0", ":1");
     assert_eq!(
         web.pipeline("FUNCTION FLUSH; FCALL run 0 PING; FCALL only 0"),
         format!("+OK; +PONG; {NOT_FOUND}")
     );
+}
+
+/// An administrator, two users of database 1, and one of database 2. Each has selected its database.
+fn applications(store: &Store) -> [Raw; 4] {
+    let users = [
+        ("root", "read,write,admin", 0),
+        ("shop", "read,write,db=1", 1),
+        ("jobs", "read,write,db=1", 1),
+        ("staging", "read,write,db=2", 2),
+    ];
+    store.set_users(&users.map(|(name, grants, _)| user(name, grants)));
+    users.map(|(name, _, database)| {
+        let mut redis = store.login(name);
+        check(&mut redis, &format!("SELECT {database}"), "+OK");
+        redis
+    })
+}
+
+#[test]
+fn libraries_belong_to_their_database_where_an_administrator_manages_them() {
+    let store = Settings::single(4).start();
+    let [root, shop, jobs, staging] = &mut applications(&store);
+    replace(shop, "l", "f", "return 1");
+    check(staging, "FCALL f 0", NOT_FOUND);
+    replace(staging, "l", "f", "return 2");
+    assert_eq!(
+        [&mut *shop, jobs, staging, root].map(|it| ask(it, "FCALL f 0")),
+        [":1", ":1", ":2", NOT_FOUND]
+    );
+
+    let deployment = ["FUNCTION", "LOAD", "REPLACE", &source("l", "f", "return 3")];
+    assert!(root.ask(&deployment).starts_with("-ERR database 1 has its own library 'l'; send SELECT 1"));
+    check(root, "SELECT 1; DBSIZE", ":0");
+    assert_eq!(root.ask(&deployment), "$1 l");
+    check(root, "FLUSHDB; FCALL f 0", ":3");
+    assert_eq!([&mut *shop, staging].map(|it| ask(it, "FCALL f 0")), [":3", ":2"]);
+    assert_eq!(run(root, "FUNCTION LIST").items.len(), 1);
+    check(root, "FUNCTION DELETE l", "+OK");
+    assert_eq!([&mut *shop, staging].map(|it| ask(it, "FCALL f 0")), [NOT_FOUND, ":2"]);
+    check(root, "SELECT 2; FUNCTION FLUSH", "+OK");
+    check(staging, "FCALL f 0", NOT_FOUND);
+}
+
+#[test]
+fn unconfined_users_share_libraries_across_databases_but_a_databases_function_stays_in_it() {
+    let store = Settings::single(4).start();
+    let [root, shop, ..] = &mut applications(&store);
+    let stray = "redis.call('SELECT', 2) return redis.call('INCR', 'n')";
+    check(root, "SELECT 7", "+OK");
+    replace(root, "shared", "trusted", stray);
+    replace(shop, "own", "planted", stray);
+    check(root, "SELECT 1; FCALL trusted 0", ":1");
+    assert!(ask(root, "FCALL planted 0").starts_with("-NOPERM"));
+    check(root, "SELECT 2; GET n", "$1 1");
+}
+
+#[test]
+fn loaded_scripts_belong_to_their_database_and_its_oldest_are_forgotten() {
+    let store = Settings { is_durable: true, ..Settings::single(4) }.start();
+    let [root, shop, jobs, staging] = &mut applications(&store);
+    let load = |redis: &mut Raw, number: usize, len| {
+        let hash = redis.call(&["SCRIPT", "LOAD", &format!("return {number} --{}", "x".repeat(len))]).body;
+        format!("EVALSHA {hash} 0")
+    };
+    let shared = load(root, 100, 0);
+    let own = load(shop, 101, 0);
+    let flood = Vec::from_iter((0..12).map(|number| load(staging, number, 500_000)));
+    check(jobs, &own, ":101");
+    assert!(ask(staging, &own).starts_with("-NOSCRIPT"));
+
+    store.restart_all();
+    let [root, shop, _, staging] = &mut applications(&store);
+    assert_eq!(shop.pipeline(&format!("{shared}; {own}")), ":100; :101");
+    // Eight of the large scripts fit.
+    assert!(ask(staging, &flood[3]).starts_with("-NOSCRIPT"));
+    check(staging, &flood[4], ":4");
+    check(root, "SCRIPT FLUSH", "+OK");
+    assert!(ask(shop, &own).starts_with("-NOSCRIPT"));
+    store.until("all scripts to be deleted", || store.stored_keys().is_empty());
+}
+
+#[test]
+fn a_pattern_that_would_take_long_to_match_is_refused() {
+    let store = Settings::single(1).start();
+    let redis = &mut store.raw(0);
+    replace(redis, &"a".repeat(900_000), "f", "return 1");
+    let pattern = format!("*{}b", "a".repeat(510));
+    assert!(
+        redis.ask(&["FUNCTION", "LIST", "LIBRARYNAME", &pattern]).starts_with("-ERR the pattern is too long")
+    );
+    let short = "FUNCTION LIST LIBRARYNAME *b";
+    check(redis, short, "*0");
+    let replies = redis.pipeline(&format!("MULTI; {}; EXEC", [short; 20].join("; ")));
+    assert!(replies.ends_with("split it"), "{replies}");
 }
 
 #[test]
@@ -171,7 +311,7 @@ fn libraries_are_limited_in_size_and_change_only_outside_transactions() {
 
 #[test]
 #[ignore = "tests/run long"]
-fn steady_calls_never_wait_for_the_registry_and_rarely_read_it() {
+fn steady_calls_do_not_read_the_registry() {
     let store = Settings { partitions: 1, ..Settings::default() }.start();
     let redis = &mut store.raw((store.leader(REGISTRY).unwrap() + 1) % 3);
     let body = "return redis.call('INCR', 'n')";
