@@ -110,7 +110,8 @@ pub fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
     let whole = code::whole_database(prefix).filter(|_| !is_confined(&mut connection));
     let code = whole.into_iter().flat_map(code::prefixes).flat_map(|prefix| list(&prefix));
     // A listing of database 0 has its scripts too.
-    let keys = list(prefix).filter(|it| it.as_ref().map_or(true, |it| code::database_of(&it.key).is_none()));
+    let is_repeated = |entry: &Entry| whole.is_some() && code::database_of(&entry.key).is_some();
+    let keys = list(prefix).filter(|entry| !entry.as_ref().is_ok_and(is_repeated));
     let keys = keys.chain(code).map(|entry| entry.map_err(|error| context.client_failure(&error, false)));
     let mut entries = keys.chain(unacked).peekable();
     let mut page = Page::default();

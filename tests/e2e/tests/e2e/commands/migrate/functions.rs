@@ -180,7 +180,7 @@ fn a_users_libraries_move_to_its_database_unless_that_has_others_of_their_names(
     for (user, number) in [("shop", 1), ("jobs", 2)] {
         load(&mut earlier, "a", number);
         load(&mut earlier, ["b", "c"][usize::from(number) - 1], number);
-        let stored = ok(cluster, "dump --json --db 9 --prefix {haystack.db:functions}:");
+        let stored = ok(cluster, "dump --json --db 9");
         let value = &serde_json::from_str::<Value>(&stored).unwrap()["value"];
         let record = json!({ "key": format!("{{haystack.db:functions}}{user}"), "value": value });
         run(cluster, "load -", format!("{record}\n"), 0);
