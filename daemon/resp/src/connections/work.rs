@@ -35,7 +35,7 @@ pub(super) enum Work {
 pub(super) enum Needy {
     /// A request, which is dispatched again.
     Request(Request),
-    Unit(Unit, Form),
+    Unit(Box<Unit>, Form),
 }
 
 impl Needy {

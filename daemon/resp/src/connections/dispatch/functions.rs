@@ -55,7 +55,7 @@ impl Connection {
             unreachable!("only the unit of a user lacks code")
         };
         let layers = Layers::new(user, database, shared.backend.level);
-        Work::Libraries(Box::new((layers, Purpose::Call(stamp), Needy::Unit(unit, form))))
+        Work::Libraries(Box::new((layers, Purpose::Call(stamp), Needy::Unit(Box::new(unit), form))))
     }
 
     /// Runs a unit again that has had no effect, because the code of its functions was outdated.
@@ -139,7 +139,7 @@ impl Connection {
             Needy::Unit(mut unit, form) => {
                 // The gateway may have had no room for the copies. A call that lacks others gets a lookup of its own.
                 drop(self.bind(shared, &mut unit, found.as_ref()));
-                self.begin(shared, Work::Unit(unit, form), ADMITTED);
+                self.begin(shared, Work::Unit(*unit, form), ADMITTED);
             }
         }
     }
