@@ -16,7 +16,7 @@ use crate::keys::Rights;
 const DATABASE_WORD: &str = "db=";
 
 /// A set of databases. The default is all of them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Databases(pub(crate) u16);
 
@@ -62,6 +62,16 @@ pub enum Denial {
 impl Databases {
     /// Every database.
     pub const ALL: Self = Self(u16::MAX);
+
+    /// The set of one database.
+    pub const fn only(database: Database) -> Self {
+        Self(1 << database.number())
+    }
+
+    /// Whether the sets have a database in common.
+    pub const fn overlaps(self, other: Self) -> bool {
+        self.0 & other.0 != 0
+    }
 
     /// Whether the set has this database.
     #[inline]

@@ -55,6 +55,8 @@ levels! {
         Reservations,
         /// The store [deletes or expires](crate::message::data::stamp_with) a queue's unacknowledged deliveries with the queue.
         LinkedDeliveries,
+        /// Messages of pub/sub name their publishers' databases, and counts of subscriptions those of their subscribers.
+        ConfinedChannels,
     }
 }
 

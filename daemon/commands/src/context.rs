@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::float::parse_double;
 use crate::limits::PATTERN_BYTES_MAX;
 use crate::protocol::{Limit, NOT_AN_INTEGER, Reply, SYNTAX, lowercase};
+use crate::pubsub::Party;
 
 /// What a command depends on, apart from its words and its keys.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -43,6 +44,11 @@ impl Context {
     /// The most bytes in the row of a stream's entry.
     pub(crate) fn entry_limit(self) -> usize {
         ROW_BYTES_MAX + 2 * self.value_limit.saturating_sub(VALUE_LIMIT)
+    }
+
+    /// The caller as a publisher. `PUBSUB` counts the subscribers that would hear it.
+    pub const fn publisher(self) -> Party {
+        Party::publisher(self.database, self.databases)
     }
 
     /// Checks that the caller may use a database.

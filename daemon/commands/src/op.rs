@@ -52,8 +52,9 @@ impl Op {
             }
             Form::Function(_) => Ok(Self::Family(Arc::new(Request::new(definition, words, context)))),
             Form::Publish(kind) => {
+                let channel = Topic { kind, name: words[1].clone() };
                 let message =
-                    Message { channel: Topic { kind, name: words[1].clone() }, payload: arguments.value(2)? };
+                    Message { channel, publisher: context.publisher(), payload: arguments.value(2)? };
                 Ok(Self::Publish { database: context.database, message, receivers: 0 })
             }
         }

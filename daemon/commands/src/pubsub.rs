@@ -13,17 +13,21 @@
 //! the command alone and go to the partition of its keys. Any other write runs in an optimistic transaction, which
 //! finds its notifications and puts them into the outbox.
 
+mod party;
+
 use std::sync::LazyLock;
 
 use bytes::Bytes;
 use haystack_wire::codec::{Reader, put_bytes, put_varint};
 use haystack_wire::database::{Database, reserved_prefix};
 use haystack_wire::grant::Grant;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::data::{Action, Feed, Op, Transaction, parse_number};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::slot::slot_of;
 use serde::{Deserialize, Serialize};
 
+pub use self::party::Party;
 use crate::event_classes::EventClasses;
 use crate::glob;
 use crate::limits::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX};
@@ -33,8 +37,10 @@ use crate::protocol::{Limit, LimitError, Reply, echoed};
 pub const INVALIDATIONS: &str = "__redis__:invalidate";
 /// The mailbox of database 0. It lies in the highest slot, so its partition decides every transaction that uses it.
 const MAIN_MAILBOX: &[u8] = b"{haystack.pubsub.bbei}";
-/// The tag of an encoded [`Publication::Event`]. A message begins with the tag of its [`TopicKind`].
+/// The tag of an encoded [`Publication::Event`]. Lower tags are those of [`TopicKind`].
 const EVENT_TAG: u8 = 3;
+/// Begins a record of a feed that names [parties](Party). Below feature level 10, a record begins with its topic.
+pub const PARTY_TAG: u8 = 4;
 
 /// The key to which a database's messages are posted. It only selects a partition, and never holds a value.
 pub fn mailbox(database: Database) -> &'static Bytes {
@@ -54,8 +60,8 @@ pub fn is_notified(key: &[u8]) -> bool {
     reserved_prefix(Database::split(key).1).is_none()
 }
 
-/// The database whose keyspace notifications a channel carries. Other channels belong to no database.
-pub fn notified_database(channel: &[u8]) -> Option<Database> {
+/// The database whose keyspace notifications a channel carries, if any.
+fn notified_database(channel: &[u8]) -> Option<Database> {
     let rest = channel.strip_prefix(b"__keyspace@").or_else(|| channel.strip_prefix(b"__keyevent@"))?;
     let (digits, rest) = rest.split_at(rest.iter().position(|byte| !byte.is_ascii_digit())?);
     Database::new(parse_number(digits)?).filter(|_| rest.starts_with(b"__:"))
@@ -145,6 +151,8 @@ impl Topic {
 pub struct Message {
     /// Its destination, which is never a pattern.
     pub channel: Topic,
+    /// Decides which subscribers of the channel get the message.
+    pub publisher: Party,
     /// The publisher's bytes.
     pub payload: Bytes,
 }
@@ -174,9 +182,13 @@ impl Publication {
             }
     }
 
-    fn encode(&self, out: &mut Vec<u8>) {
+    fn encode(&self, level: Level, out: &mut Vec<u8>) {
         match self {
-            Self::Message(Message { channel, payload }) => {
+            Self::Message(Message { channel, publisher, payload }) => {
+                if level.has(Feature::ConfinedChannels) {
+                    out.push(PARTY_TAG);
+                    publisher.encode(out);
+                }
                 channel.encode(out);
                 put_bytes(out, payload);
             }
@@ -191,9 +203,18 @@ impl Publication {
 
     fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let bytes = |reader: &mut Reader<'_>| reader.bytes(LARGE_VALUE_LIMIT, "publication").ok();
-        if *reader.rest().first()? != EVENT_TAG {
+        let tag = *reader.rest().first()?;
+        if tag != EVENT_TAG {
+            let mut publisher = None;
+            if tag == PARTY_TAG {
+                reader.u8("tag").ok()?;
+                publisher = Some(Party::decode(reader)?);
+            }
             let channel = Topic::decode(reader).filter(|topic| topic.kind != TopicKind::Pattern)?;
-            return Some(Self::Message(Message { channel, payload: bytes(reader)? }));
+            // Feature level 9 separates only the channels of notifications.
+            let publisher = publisher
+                .unwrap_or_else(|| notified_database(&channel.name).map_or(Party::ANYONE, Party::notifier));
+            return Some(Self::Message(Message { channel, publisher, payload: bytes(reader)? }));
         }
         reader.u8("tag").ok()?;
         let key = bytes(reader)?;
@@ -217,6 +238,7 @@ impl Publication {
                         let name = [format!("__{space}@{}__:", database.number()).as_bytes(), end].concat();
                         (classes.has(class) && name.len() <= CHANNEL_BYTES_MAX).then(|| Message {
                             channel: Topic { kind: TopicKind::Channel, name: name.into() },
+                            publisher: Party::notifier(database),
                             payload: payload.clone(),
                         })
                     },
@@ -251,12 +273,13 @@ pub fn add_post(
     transaction: &mut Transaction,
     publications: &[(Database, Publication)],
     limit_bytes: usize,
+    level: Level,
 ) -> Result<(), LimitError> {
     let Some(database) = posting_database(publications, transaction.keys().map(|(key, _)| key)) else {
         return Ok(());
     };
     let mut payload = Vec::new();
-    publications.iter().for_each(|(_, publication)| publication.encode(&mut payload));
+    publications.iter().for_each(|(_, publication)| publication.encode(level, &mut payload));
     if payload.len() > limit_bytes {
         return Err(Limit::DataSize.error(format!(
             "ERR the messages and keyspace notifications of one command, transaction or script have {} bytes, and the \
@@ -277,15 +300,34 @@ mod tests {
 
     use super::*;
 
+    fn message() -> Message {
+        let publisher = Party::publisher(Database::new(5).unwrap(), "5,6".parse().unwrap());
+        Message { channel: Topic::new(TopicKind::Shard, b"c"), publisher, payload: "text".into() }
+    }
+
+    #[test]
+    fn a_message_names_its_publisher_only_once_all_daemons_can_read_that() {
+        for (level, bytes, publisher) in [
+            (Level::new(9), &b"\x01\x01c\x04text"[..], Party::ANYONE),
+            (Level::new(10), b"\x04\x00\x20\x00\x60\x01\x01c\x04text", message().publisher),
+        ] {
+            let mut post = Vec::new();
+            Publication::Message(message()).encode(level, &mut post);
+            assert_eq!(post, bytes);
+            assert!(messages_of(&post.into()).eq([Message { publisher, ..message() }]));
+        }
+    }
+
     #[test]
     fn a_post_always_lies_in_the_primary_partition_of_its_transaction() {
         assert_eq!(slot_of(MAIN_MAILBOX).0, SLOTS - 1);
-        let message = Message { channel: Topic::new(TopicKind::Shard, b"c"), payload: "text".into() };
+        let message = message();
         for (publisher, writer) in
             Database::all().flat_map(|one| Database::all().map(move |other| (one, other)))
         {
             let mut transaction = Transaction::single(writer.key(&"k".into()), Action::Delete);
-            add_post(&mut transaction, &[(publisher, Publication::Message(message.clone()))], 100).unwrap();
+            let publications = [(publisher, Publication::Message(message.clone()))];
+            add_post(&mut transaction, &publications, 100, Level::LATEST).unwrap();
             let (key, _, post) = transaction.post().unwrap();
             assert_eq!(transaction.primary().unwrap().0, key);
             assert_eq!(

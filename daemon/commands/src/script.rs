@@ -29,7 +29,7 @@ use crate::copies::Copies;
 use crate::limits::{Limits, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX};
 use crate::op::Op;
 use crate::protocol::{Limit, LimitError, OK, Protocol, Reply, lowercase, size_of_words};
-use crate::pubsub::{Publication, Topic, TopicKind};
+use crate::pubsub::{Party, Publication, Topic, TopicKind};
 use crate::stateless;
 use crate::table::{Alone, Command, Kind, Local, PubSub, unsupported};
 pub use allowance::Allowance;
@@ -154,10 +154,13 @@ impl Call {
     /// Whether the caller's rights allow these effects on a write buffer. The interpreter checks this too, but is not
     /// trusted.
     pub fn permits(&self, effects: &Effects, buffer: &WriteBuffer) -> bool {
+        let may_address = |channel: &Topic, publisher: Party| {
+            self.scope.check_channel(channel).is_ok()
+                && publisher.is_publisher_with(self.scope.grant.databases)
+        };
         let may_publish = |(_, publication): &(Database, Publication)| match publication {
             Publication::Message(message) => {
-                message.channel.kind != TopicKind::Pattern
-                    && self.scope.check_channel(&message.channel).is_ok()
+                message.channel.kind != TopicKind::Pattern && may_address(&message.channel, message.publisher)
             }
             Publication::Event { key, classes, .. } => self.may_use(key) && *classes == buffer.outbox.classes,
         };
@@ -168,7 +171,7 @@ impl Call {
             && effects
                 .asked
                 .iter()
-                .all(|channel| self.scope.grant.rights.read && self.scope.check_channel(channel).is_ok())
+                .all(|(channel, publisher)| self.scope.grant.rights.read && may_address(channel, *publisher))
             && effects.written_keys().all(|key| self.scope.writes() && self.may_use(key))
     }
 
@@ -489,7 +492,8 @@ impl Scope {
         for name in names {
             let channel = Topic::new(kind, name);
             self.check_channel(&channel)?;
-            pairs.extend([Reply::Bulk(name.clone()), Reply::count(self.buffer.outbox.subscribers(channel)?)]);
+            let count = self.buffer.outbox.subscribers(channel, self.context.publisher())?;
+            pairs.extend([Reply::Bulk(name.clone()), Reply::count(count)]);
         }
         Ok(Reply::Array(pairs))
     }

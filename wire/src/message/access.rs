@@ -4,7 +4,7 @@ use bytes::BufMut;
 
 use super::format::{Blob, Fixed, Format, Maybe, Plain, record, tagged};
 use super::limits::KEY_LIMIT;
-use crate::codec::{DecodeError, Reader};
+use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::database::Database;
 use crate::grant::{Databases, Denial};
 use crate::keys::{Rights, UserKey};
@@ -104,18 +104,18 @@ impl Format<Database> for Access {
 }
 
 /// Two bytes with one bit for each database. An empty set is invalid, since a users file could not express it.
-impl Format<Databases> for Access {
-    fn len(&self, value: &Databases) -> usize {
-        Fixed.len(&value.0)
+impl Encode for Databases {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        Fixed.put(&self.0, out);
     }
-    fn put<B: BufMut>(&self, value: &Databases, out: &mut B) {
-        Fixed.put(&value.0, out);
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Databases, DecodeError> {
-        Some(Fixed.get(reader, field)?)
+}
+
+impl Decode for Databases {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Some(Fixed.get(reader, "Databases")?)
             .filter(|bits| *bits != 0)
-            .map(Databases)
-            .ok_or(DecodeError::Invalid(field))
+            .map(Self)
+            .ok_or(DecodeError::Invalid("Databases"))
     }
 }
 

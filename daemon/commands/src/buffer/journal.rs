@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Cell, Listing, Misses, Needs, Write, WriteBuffer, costs};
 use crate::limits::Limits;
-use crate::pubsub::{Publication, Topic};
+use crate::pubsub::{Party, Publication, Topic};
 
 /// In the bulk lane, a script that has missed more keys always runs again. So many guesses are rarely all right, and
 /// carrying their effects to the gateway would take about as long as the next run.
@@ -21,7 +21,7 @@ pub struct Effects {
     misses: Misses,
     pub(crate) publications: Vec<(Database, Publication)>,
     /// The channels whose subscribers it has counted.
-    pub(crate) asked: BTreeSet<Topic>,
+    pub(crate) asked: BTreeSet<(Topic, Party)>,
     lacks_token: bool,
     is_exhausted: bool,
 }
@@ -29,7 +29,7 @@ pub struct Effects {
 impl Effects {
     pub(crate) fn bytes(&self) -> usize {
         let publications = self.publications.iter().map(|(_, publication)| publication.bytes());
-        let asked = self.asked.iter().map(Topic::weight);
+        let asked = self.asked.iter().map(|(channel, _)| channel.weight());
         self.writes
             .iter()
             .map(|(key, write)| key.len() + write.bytes())
@@ -130,7 +130,7 @@ impl WriteBuffer {
         publications
             .into_iter()
             .for_each(|(database, publication)| self.add_publication(database, publication));
-        self.meter.hold(asked.iter().map(Topic::weight).sum());
+        self.meter.hold(asked.iter().map(|(channel, _)| channel.weight()).sum());
         self.outbox.asked.extend(asked);
         self.end_command();
         if is_exhausted {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::WriteBuffer;
 use crate::event_classes::{Event, EventClasses, GENERIC, NEW};
 use crate::protocol::{Limit, Reply};
-use crate::pubsub::{Message, Publication, Topic, is_notified};
+use crate::pubsub::{Message, Party, Publication, Topic, is_notified};
 
 /// How often an optimistic transaction repeats its evaluation for the sake of exact counts. Only a script that chooses
 /// its channels by earlier counts needs more than one repetition.
@@ -22,13 +22,13 @@ const ASKED_MAX: usize = 1024;
 pub struct Outbox {
     /// The events that cause keyspace notifications.
     pub classes: EventClasses,
-    /// The numbers of receivers that are known. Any other channel is guessed to have none.
-    receivers: BTreeMap<Topic, u64>,
+    /// The numbers of receivers that are known, by channel and publisher. Any other number is guessed to be 0.
+    receivers: BTreeMap<(Topic, Party), u64>,
     recounts: u8,
     /// The same for `PUBSUB NUMSUB`, which does not count patterns.
-    subscribers: BTreeMap<Topic, u64>,
+    subscribers: BTreeMap<(Topic, Party), u64>,
     /// The channels whose subscribers scripts have counted.
-    pub(super) asked: BTreeSet<Topic>,
+    pub(super) asked: BTreeSet<(Topic, Party)>,
     /// The messages and notifications, in the order of their commands.
     pub publications: Vec<(Database, Publication)>,
     /// While notifications are on, the keys that the running command has changed but not reported, each with whether
@@ -47,41 +47,47 @@ impl Outbox {
         }
     }
 
-    /// The number of a channel's subscribers, or a guess that [`Self::count_subscribers`] corrects.
-    pub(crate) fn subscribers(&mut self, channel: Topic) -> Result<u64, Reply> {
-        if self.asked.len() >= ASKED_MAX && !self.asked.contains(&channel) {
+    /// The number of a channel's subscribers that hear a publisher, or a guess that [`Self::count_subscribers`] corrects.
+    pub(crate) fn subscribers(&mut self, channel: Topic, publisher: Party) -> Result<u64, Reply> {
+        let question = (channel, publisher);
+        if self.asked.len() >= ASKED_MAX && !self.asked.contains(&question) {
             return Err(Limit::Keys.final_error(format!(
                 "ERR a script may count the subscribers of {ASKED_MAX} channels; split it"
             )));
         }
-        let count = self.subscribers.get(&channel).copied().unwrap_or(0);
-        self.asked.insert(channel);
+        let count = self.subscribers.get(&question).copied().unwrap_or(0);
+        self.asked.insert(question);
         Ok(count)
     }
 
     /// Learns the numbers of subscribers that an evaluation has guessed, and returns whether it must be repeated.
-    pub fn count_subscribers(&mut self, evaluated: &Self, mut count: impl FnMut(&Topic) -> u64) -> bool {
+    pub fn count_subscribers(
+        &mut self,
+        evaluated: &Self,
+        mut count: impl FnMut(&Topic, Party) -> u64,
+    ) -> bool {
         let known = self.subscribers.len();
-        for channel in &evaluated.asked {
-            if !self.subscribers.contains_key(channel)
-                && let subscribers @ 1.. = count(channel)
+        for question @ (channel, publisher) in &evaluated.asked {
+            if !self.subscribers.contains_key(question)
+                && let subscribers @ 1.. = count(channel, *publisher)
             {
-                self.subscribers.insert(channel.clone(), subscribers);
+                self.subscribers.insert(question.clone(), subscribers);
             }
         }
         self.subscribers.len() > known
     }
 
     /// Learns the counts that an evaluation has guessed, and returns whether the evaluation must be repeated.
-    pub fn count_receivers(&mut self, evaluated: &Self, mut count: impl FnMut(&Topic) -> u64) -> bool {
+    pub fn count_receivers(&mut self, evaluated: &Self, mut count: impl FnMut(&Message) -> u64) -> bool {
         let mut was_wrong = false;
         for (_, publication) in &evaluated.publications {
-            if let Publication::Message(Message { channel, .. }) = publication
+            if let Publication::Message(message) = publication
                 && self.recounts < RECOUNTS_MAX
-                && !self.receivers.contains_key(channel)
-                && let receivers @ 1.. = count(channel)
+                && let question = (message.channel.clone(), message.publisher)
+                && !self.receivers.contains_key(&question)
+                && let receivers @ 1.. = count(message)
             {
-                self.receivers.insert(channel.clone(), receivers);
+                self.receivers.insert(question, receivers);
                 was_wrong = true;
             }
         }
@@ -95,7 +101,7 @@ impl WriteBuffer {
     pub(crate) fn publish(&mut self, database: Database, message: &Message) -> Result<u64, Reply> {
         self.add_publication(database, Publication::Message(message.clone()));
         self.spend(0, 0)?;
-        Ok(self.outbox.receivers.get(&message.channel).copied().unwrap_or(0))
+        Ok(self.outbox.receivers.get(&(message.channel.clone(), message.publisher)).copied().unwrap_or(0))
     }
 
     /// Notifies of these events if the running command has changed the key, and also if it has created or emptied the key.

@@ -16,7 +16,7 @@ use super::clients::{Acknowledgement, Client};
 use super::cluster::Knowledge;
 use super::config::Port;
 use super::failover::Listener;
-use super::login::{Login, Logins};
+use super::login::Login;
 use super::memory::{Intake, Memory};
 use super::monitor::{Transcript, check_monitor};
 use super::pipeline::{Arrival, Flights, Input, KEPT_BYTES, Life, Output, Request, Run, Stage};
@@ -303,15 +303,15 @@ impl Connection {
         }
     }
 
-    pub(super) fn renew_user(&mut self, logins: &Logins) {
-        let Some(users) = logins.users() else { return };
+    pub(super) fn renew_user(&mut self, shared: &mut Shared) {
+        let Some(users) = shared.logins.users() else { return };
         let Some(old) = self.session.user.take() else { return };
         self.session.user = users.renew(&old);
         match &self.session.user {
             None => self.close(Some(Reply::error("NOAUTH the token of this connection has been revoked"))),
             Some(new) if new.grant != old.grant => {
                 self.session.abort_transaction();
-                self.check_subscriptions();
+                self.renew_subscriptions(shared);
             }
             Some(_) => {}
         }
@@ -392,11 +392,13 @@ impl Connection {
             || self.is_finished()
     }
 
-    /// Closes the connection if its user has changed, and may not have all its subscriptions or be a monitor.
-    pub(super) fn check_subscriptions(&mut self) {
+    /// Follows a change of the user. Closes the connection if the user may not have all its subscriptions or be a monitor.
+    pub(super) fn renew_subscriptions(&mut self, shared: &mut Shared) {
         let Some(user) = &self.session.user else { return };
         let as_monitor = if self.session.monitor.is_some() { check_monitor(user) } else { Ok(()) };
-        if let Err(error) = as_monitor.and_then(|()| self.subscriber.check_user(user)) {
+        let as_subscriber =
+            self.subscriber.set_user(&mut shared.pubsub, &shared.backend.audience, self.id, user);
+        if let Err(error) = as_monitor.and(as_subscriber) {
             self.close(Some(error));
         }
     }

@@ -110,7 +110,7 @@ impl Connection {
             },
             Kind::Alone(alone @ (Alone::Auth | Alone::Hello)) => {
                 if let Some(reply) = self.log_in(shared, alone, words)? {
-                    self.check_subscriptions();
+                    self.renew_subscriptions(shared);
                     return Ok(Some(reply));
                 }
                 self.input.held = Some(Request::resumed(take(words), position));

@@ -215,7 +215,7 @@ impl Gateway {
     /// Replaces the users. Open connections get their new rights, and are closed if their secret has changed.
     pub fn set_users(&mut self, users: Users) {
         self.shared.logins.set_users(users);
-        self.for_each(|connection, shared| connection.renew_user(&shared.logins));
+        self.for_each(Connection::renew_user);
     }
 
     /// Sets the `memory_limit` that `INFO` and `CONFIG GET` report.

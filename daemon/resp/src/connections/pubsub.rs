@@ -205,7 +205,7 @@ impl Subscriber {
         if is_wanted {
             self.topics.insert(topic.clone());
             self.is_unannounced = true;
-            pubsub.subscribe(audience, session.client.id, topic, &self.horizon);
+            pubsub.subscribe(audience, session, topic, &self.horizon);
         } else {
             pubsub.unsubscribe(audience, session.client.id, topic);
         }
@@ -266,8 +266,16 @@ impl Subscriber {
         pubsub.depart(audience, id, std::mem::take(self).topics);
     }
 
-    /// Checks that a user may have all the subscriptions.
-    pub(super) fn check_user(&self, user: &User) -> Result<(), Reply> {
+    /// Holds the subscriptions to the grant of a new or changed user. Fails unless the user may have them all.
+    pub(super) fn set_user(
+        &self,
+        pubsub: &mut PubSub,
+        audience: &Audience,
+        id: ConnectionId,
+        user: &User,
+    ) -> Result<(), Reply> {
+        // This comes first, since a connection that is closing may still get messages.
+        self.topics.iter().for_each(|topic| pubsub.set_granted(audience, id, topic, user.databases));
         user.check_right(user.rights.read || self.topics.is_empty(), "subscribe")?;
         self.topics.iter().try_for_each(|topic| topic.check_subscriber(&user.name, user))
     }

@@ -7,14 +7,16 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use bytes::Bytes;
 use haystack_commands::event_classes::EventClasses;
 use haystack_commands::locked::Locked;
-use haystack_commands::pubsub::{Publication, Topic, TopicKind, database_of_mailbox, mailbox, messages_of};
+use haystack_commands::pubsub::{
+    Message, Party, Publication, Topic, TopicKind, database_of_mailbox, mailbox, messages_of,
+};
 use haystack_wire::database::Database;
 use haystack_wire::ids::{ClusterId, HistoryId, LogIndex};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::slot::slot_of;
 use serde::{Deserialize, Serialize};
 
-use super::topics::Topics;
+use super::topics::{Counts, Topics};
 
 /// The work on patterns that the replies of `PUBLISH` and `PUBSUB` may cause in one loop iteration.
 const MATCH_BUDGET: usize = 32 << 20;
@@ -49,7 +51,7 @@ impl Posted {
 pub(crate) struct Local {
     /// The random number by which the daemon's gateways recognize each other's announcements.
     pub(crate) daemon: Option<u64>,
-    pub(crate) subscriptions: Topics<u64>,
+    pub(crate) subscriptions: Topics<Counts>,
     /// The total [weight](Topic::weight) of the subscriptions.
     pub(crate) weight: usize,
     /// The number of gateways with changed subscriptions of which the other daemons may not know yet.
@@ -72,7 +74,7 @@ pub(crate) struct SharedAudience {
 pub(crate) struct Audience {
     pub(crate) shared: SharedAudience,
     /// The subscriptions on other daemons, as far as this gateway has learned of them.
-    pub(crate) remote: Topics<u64>,
+    pub(crate) remote: Topics<Counts>,
     /// Whether `remote` is complete.
     pub(crate) knows_remote: bool,
     /// Whether a command has needed `remote` in this loop iteration.
@@ -106,17 +108,18 @@ impl Audience {
         self.budget = MATCH_BUDGET;
     }
 
-    /// The reply to a `PUBLISH` on this channel.
-    pub(super) fn receivers(&mut self, channel: &Topic) -> u64 {
+    /// The reply to the `PUBLISH` of a message.
+    pub(super) fn receivers(&mut self, message: &Message) -> u64 {
         self.is_remote_used = true;
-        let local = self.shared.local.read().subscriptions.receivers(channel, &mut self.budget);
-        local + self.remote.receivers(channel, &mut self.budget)
+        let local = self.shared.local.read().subscriptions.receivers(message, &mut self.budget);
+        local + self.remote.receivers(message, &mut self.budget)
     }
 
-    /// A channel's subscribers in the whole cluster, without those of patterns.
-    pub(super) fn subscribers(&mut self, channel: &Topic) -> u64 {
+    /// A channel's subscribers in the whole cluster that hear a publisher, without those of patterns.
+    pub(super) fn subscribers(&mut self, channel: &Topic, publisher: Party) -> u64 {
         self.is_remote_used = true;
-        self.shared.local.read().subscriptions.count(channel) + self.remote.count(channel)
+        self.shared.local.read().subscriptions.count(channel, publisher)
+            + self.remote.count(channel, publisher)
     }
 
     /// Records that a post was committed at `index`, before its publishers are answered.

@@ -25,7 +25,7 @@ pub(super) const FORWARDED_BYTES_MAX: usize = 256 << 10;
 /// A longer script travels as its hash, until the executor asks for it.
 const INLINE_SOURCE_BYTES_MAX: usize = 512;
 /// Begins every payload. Raise the number if the format of payloads or reports changes while the version does not.
-const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "/9\0");
+const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "/10\0");
 
 #[derive(Serialize, Deserialize)]
 enum SentStep<'a> {

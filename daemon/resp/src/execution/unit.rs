@@ -471,7 +471,7 @@ impl Unit {
     pub(super) fn count_receivers(&mut self, audience: &mut Audience) {
         for step in &mut self.steps {
             if let Step::Op(Op::Publish { message, receivers: receivers @ 0, .. }) = step {
-                *receivers = audience.receivers(&message.channel);
+                *receivers = audience.receivers(message);
             }
         }
     }
@@ -637,7 +637,12 @@ impl Unit {
             // If the classes have changed since the unit was routed, it counts as having run before that.
             let publications =
                 self.publications(classes).or_else(|| self.publications(EventClasses::default()));
-            add_post(&mut transaction, &publications.unwrap_or_default(), backend.limits.message_bytes)?;
+            add_post(
+                &mut transaction,
+                &publications.unwrap_or_default(),
+                backend.limits.message_bytes,
+                backend.level,
+            )?;
         }
         Ok(transaction)
     }

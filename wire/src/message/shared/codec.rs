@@ -101,7 +101,7 @@ impl Encode for User {
         out.put_u8(self.rights.bits() | if self.needs_grants() { HAS_GRANTS } else { 0 });
         PREFIXES.put(&self.prefixes, out);
         if self.needs_grants() {
-            Access.put(&self.databases, out);
+            self.databases.encode(out);
             Maybe(Access).put(&self.key, out);
         }
     }
@@ -116,7 +116,7 @@ impl Decode for User {
         let rights = Rights::from_bits(bits);
         let mut user = Self { name, hashes, rights, prefixes, databases: Databases::ALL, key: None };
         if bits & HAS_GRANTS != 0 {
-            user.databases = Access.get(reader, "User.databases")?;
+            user.databases = Databases::decode(reader)?;
             user.key = Maybe(Access).get(reader, "User.key")?;
         }
         let expected = rights.bits() | if user.needs_grants() { HAS_GRANTS } else { 0 };

@@ -71,7 +71,7 @@ impl Connection {
         shared.alarms.extend(self.session.failed_exec.map(|failed| (failed.until, self.id, Alarm::Reaction)));
         self.handle_inbox(shared.index, &mut shared.stats.own);
         // The users may have changed while neither thread had the connection.
-        self.renew_user(&shared.logins);
+        self.renew_user(shared);
         if let Some(Awaited::Move(work)) = self.awaited.take() {
             self.begin(shared, *work, ADMITTED);
         }

@@ -51,7 +51,7 @@ impl Gateway {
 
     fn fan_out(&mut self) {
         let mut budget = DELIVERY_BUDGET;
-        while let Some((id, &Push { ref topic, ref frame, is_shared, database })) =
+        while let Some((id, &Push { ref topic, ref frame, is_shared })) =
             self.shared.pubsub.next_push(&mut budget, &self.shared.pool.reservations)
         {
             // A delivery can span loop iterations, so the connection may have unsubscribed since it began.
@@ -60,9 +60,6 @@ impl Gateway {
             else {
                 continue;
             };
-            if database.is_some_and(|database| !connection.session.databases().contains(database)) {
-                continue;
-            }
             self.ready.extend(connection.output.is_empty().then_some(id));
             if is_shared {
                 self.shared.memory.holders.add(self.shared.now, id, false);

@@ -7,13 +7,15 @@ use haystack_commands::context::pattern_too_long;
 use haystack_commands::glob;
 use haystack_commands::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
 use haystack_commands::protocol::{Limit, Reply, echoed, lowercase, unknown_subcommand, wrong_arity};
-use haystack_commands::pubsub::{Topic, TopicKind, may_use_channel};
+use haystack_commands::pubsub::{Party, Topic, TopicKind, may_use_channel};
 
 use crate::connections::config::Port;
 use crate::connections::session::Session;
 use crate::execution::audience::Audience;
 use crate::execution::topics::match_cost;
 
+/// Reports the subscribers that would hear the caller.
+///
 /// Cluster clients ask every primary and add up the answers, so on their port a daemon reports only its own subscribers.
 pub(crate) fn inspect_pubsub(
     session: &Session,
@@ -25,21 +27,22 @@ pub(crate) fn inspect_pubsub(
     let local = local.read();
     let sources =
         &[&local.subscriptions, &audience.remote][..if session.port == Port::Cluster { 1 } else { 2 }];
-    let is_visible = |name: &[u8]| may_use_channel(user, name);
+    let caller = Party::publisher(session.database, user.databases);
     let subcommand = lowercase(&words[1]);
     let kind = if subcommand.starts_with(b"shard") { TopicKind::Shard } else { TopicKind::Channel };
     let mut list = |kind, pattern: &[u8]| {
         let prefix = glob::prefix(pattern);
         let mut names = BTreeSet::new();
         let mut bytes = 0;
-        for name in sources.iter().flat_map(|source| source.names(kind, &prefix)) {
+        for (name, counts) in sources.iter().flat_map(|source| source.names(kind, &prefix)) {
             audience.budget = audience.budget.saturating_sub(match_cost(pattern, name));
             if audience.budget == 0 || bytes > RESULT_BYTES_MAX {
                 return Err(Limit::DataSize.error::<Reply>(
                     "ERR too many channels to list; use a pattern that begins with more literal text",
                 ));
             }
-            if is_visible(name) && glob::matches(pattern, name) && names.insert(name.clone()) {
+            let is_visible = may_use_channel(user, name) && counts.hearing(caller) > 0;
+            if is_visible && glob::matches(pattern, name) && names.insert(name.clone()) {
                 bytes += name.len();
             }
         }
@@ -57,7 +60,7 @@ pub(crate) fn inspect_pubsub(
             let mut pairs = Vec::new();
             for topic in names.iter().map(|name| Topic { kind, name: name.clone() }) {
                 topic.check(&user.name, user)?;
-                let count: u64 = sources.iter().map(|source| source.count(&topic)).sum();
+                let count: u64 = sources.iter().map(|source| source.count(&topic, caller)).sum();
                 pairs.extend([Reply::Bulk(topic.name), Reply::count(count)]);
             }
             Ok(Reply::Array(pairs))

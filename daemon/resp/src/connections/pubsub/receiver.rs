@@ -21,6 +21,7 @@ use std::time::Duration;
 use haystack_commands::pubsub::Topic;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
+use haystack_wire::grant::Databases;
 use haystack_wire::message::data::Feed;
 use haystack_wire::time::earliest;
 
@@ -28,8 +29,9 @@ use super::follower::{Follower, Gap};
 use super::roster::Roster;
 pub(crate) use super::setting::Setting;
 pub(crate) use super::subscriptions::{Horizon, Push};
-use super::subscriptions::{PostId, Subscriptions};
-use crate::execution::audience::Audience;
+use super::subscriptions::{PostId, Subscription, Subscriptions};
+use crate::connections::session::Session;
+use crate::execution::audience::{Audience, Local};
 use crate::execution::backend::{Backend, ConnectionId, Outcome, PubSubRequest};
 use crate::execution::reservations::Reservations;
 
@@ -81,7 +83,7 @@ pub(crate) struct PubSub {
     held: VecDeque<(ConnectionId, u64, Instant)>,
     /// The subscriptions of closed connections that remain to be removed.
     departed: VecDeque<(ConnectionId, BTreeSet<Topic>)>,
-    /// Whether this gateway counts in [`Local::unannounced`](crate::execution::audience::Local::unannounced).
+    /// Whether this gateway counts in [`Local::unannounced`].
     is_unannounced: bool,
     /// Whether the current subscribers may miss a message, and must be disconnected.
     pub(crate) has_gap: bool,
@@ -219,18 +221,41 @@ impl PubSub {
     pub(crate) fn subscribe(
         &mut self,
         audience: &Audience,
-        connection: ConnectionId,
+        session: &Session,
         topic: &Topic,
         horizon: &Horizon,
     ) {
-        let mut local = audience.local().write();
-        local.subscriptions.replace(topic, 0, 1);
-        local.weight += topic.weight();
         let skipped = self.subscriptions.skipped(horizon);
+        let subscription = Subscription { database: session.database, granted: session.databases(), skipped };
+        let mut local = audience.local().write();
+        local.subscriptions.add(topic, subscription.party(), 1);
+        local.weight += topic.weight();
         self.subscriptions.subscribers.update(topic, |subscribers| {
-            subscribers.insert(connection, skipped);
+            subscribers.insert(session.client.id, subscription);
             true
         });
+        self.note_change(&mut local, topic);
+    }
+
+    /// Gives a subscription the present databases of its connection's user.
+    pub(crate) fn set_granted(
+        &mut self,
+        audience: &Audience,
+        connection: ConnectionId,
+        topic: &Topic,
+        granted: Databases,
+    ) {
+        if let Some([old, new]) = self.subscriptions.set_granted(connection, topic, granted)
+            && old != new
+        {
+            let mut local = audience.local().write();
+            local.subscriptions.add(topic, new, 1);
+            local.subscriptions.subtract(topic, old, 1);
+            self.note_change(&mut local, topic);
+        }
+    }
+
+    fn note_change(&mut self, local: &mut Local, topic: &Topic) {
         self.roster.note_change(topic);
         local.unannounced += usize::from(!std::mem::replace(&mut self.is_unannounced, true));
     }
@@ -253,14 +278,14 @@ impl PubSub {
     /// Removes a subscription that the connection has.
     pub(crate) fn unsubscribe(&mut self, audience: &Audience, connection: ConnectionId, topic: &Topic) {
         let mut local = audience.local().write();
-        local.subscriptions.replace(topic, 1, 0);
         local.weight -= topic.weight();
         self.subscriptions.subscribers.update(topic, |subscribers| {
-            subscribers.remove(&connection);
+            if let Some(subscription) = subscribers.remove(&connection) {
+                local.subscriptions.subtract(topic, subscription.party(), 1);
+            }
             !subscribers.is_empty()
         });
-        self.roster.note_change(topic);
-        local.unannounced += usize::from(!std::mem::replace(&mut self.is_unannounced, true));
+        self.note_change(&mut local, topic);
     }
 
     /// Removes the subscriptions of a closed connection: a few at once, and any others over the next loop iterations.

@@ -10,17 +10,18 @@ use std::time::Duration;
 
 use haystack_client_core::data::Request;
 use haystack_commands::limits::{SUBSCRIPTION_BYTES_MAX, TIMEOUT};
-use haystack_commands::pubsub::{Topic, database_of_mailbox, mailbox};
+use haystack_commands::pubsub::{PARTY_TAG, Party, Topic, database_of_mailbox, mailbox};
 use haystack_wire::Instant;
 use haystack_wire::codec::{Reader, VARINT_MAX, put_varint};
 use haystack_wire::database::Database;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Action, EventKind, Feed, Transaction};
 use haystack_wire::time::earliest;
 
 use super::follower::{Follower, Gap};
 use super::subscriptions::Subscribers;
 use crate::execution::backend::{Backend, Outcome, Owner, PubSubRequest};
-use crate::execution::topics::Topics;
+use crate::execution::topics::{Counts, Topics};
 
 /// A gateway with subscribers announces itself this often, and is forgotten after this long a silence.
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(2);
@@ -35,7 +36,7 @@ const ANNOUNCEMENT_BYTES: usize = 32 << 10;
 /// The weight of the other daemons' topics that a gateway remembers.
 const REMOTE_WEIGHT_MAX: usize = 4 * SUBSCRIPTION_BYTES_MAX;
 
-/// The start of an announcement. Topics follow, each with its new number of subscribers.
+/// The start of an announcement. Topics follow, each with its [new counts](encode_counts).
 #[derive(Clone, Copy, Debug, Default)]
 struct Header {
     daemon: u64,
@@ -73,26 +74,67 @@ impl Header {
     }
 }
 
+/// Appends a topic with the number of its subscribers of each party. Below feature level 10, only their sum follows it.
+fn encode_counts(topic: &Topic, counts: &Counts, names_parties: bool, out: &mut Vec<u8>) {
+    if !names_parties {
+        topic.encode(out);
+        return put_varint(out, counts.hearing(Party::ANYONE));
+    }
+    out.push(PARTY_TAG);
+    topic.encode(out);
+    put_varint(out, counts.entries().len() as u64);
+    for (party, count) in counts.entries() {
+        party.encode(out);
+        put_varint(out, *count);
+    }
+}
+
+fn decode_counts(reader: &mut Reader<'_>) -> Option<(Topic, Counts)> {
+    let number = |reader: &mut Reader<'_>| u32::try_from(reader.varint("count").ok()?).ok();
+    let names_parties = *reader.rest().first()? == PARTY_TAG;
+    if names_parties {
+        reader.u8("tag").ok()?;
+    }
+    let topic = Topic::decode(reader)?;
+    let mut counts = Counts::default();
+    if names_parties {
+        for _ in 0..number(reader)? {
+            counts.add(Party::decode(reader)?, number(reader)?.into());
+        }
+    } else {
+        counts.add(Party::ANYONE, number(reader)?.into());
+    }
+    Some((topic, counts))
+}
+
 /// A gateway of another daemon.
 #[derive(Debug, Default)]
 struct Member {
     last: Header,
     heard_at: Instant,
-    counts: BTreeMap<Topic, u32>,
+    counts: BTreeMap<Topic, Counts>,
     weight: usize,
 }
 
 impl Member {
-    fn set(&mut self, totals: &mut Topics<u64>, topic: &Topic, count: u32) {
-        let old =
-            if count == 0 { self.counts.remove(topic) } else { self.counts.insert(topic.clone(), count) };
-        self.weight += if count > 0 { topic.weight() } else { 0 };
-        self.weight -= old.map_or(0, |_| topic.weight());
-        totals.replace(topic, old.unwrap_or(0), count);
+    fn set(&mut self, totals: &mut Topics<Counts>, topic: Topic, counts: Counts) {
+        for (party, count) in counts.entries() {
+            totals.add(&topic, *party, *count);
+            self.weight += topic.weight();
+        }
+        for (party, count) in self.counts.remove(&topic).unwrap_or_default().entries() {
+            totals.subtract(&topic, *party, *count);
+            self.weight -= topic.weight();
+        }
+        if !counts.entries().is_empty() {
+            self.counts.insert(topic, counts);
+        }
     }
 
-    fn clear(&mut self, totals: &mut Topics<u64>) {
-        std::mem::take(self).counts.iter().for_each(|(topic, count)| totals.replace(topic, *count, 0));
+    fn clear(&mut self, totals: &mut Topics<Counts>) {
+        for (topic, counts) in std::mem::take(self).counts {
+            counts.entries().iter().for_each(|(party, count)| totals.subtract(&topic, *party, *count));
+        }
     }
 }
 
@@ -110,6 +152,8 @@ pub(super) struct Roster {
     /// The topics whose counts remain to be announced, and their weight.
     changed: BTreeSet<Topic>,
     changed_weight: usize,
+    /// Whether the announcements name the subscribers' parties.
+    names_parties: bool,
     /// Whether a command waits for the next announcement.
     is_urgent: bool,
     /// Whether this gateway lacks some topics of a member, and must call the roll.
@@ -133,6 +177,7 @@ impl Default for Roster {
             echoed: 0,
             changed: BTreeSet::new(),
             changed_weight: 0,
+            names_parties: false,
             is_urgent: false,
             is_incomplete: false,
             complete_at: None,
@@ -212,6 +257,11 @@ impl Roster {
             self.own.epoch += 1;
             subscribers.all().keys().for_each(|topic| self.note_change(topic));
         }
+        // Counts without parties apply to every publisher, so they are replaced once the feature level has risen.
+        if self.names_parties != backend.level.has(Feature::ConfinedChannels) {
+            self.names_parties = !self.names_parties;
+            subscribers.all().keys().for_each(|topic| self.note_change(topic));
+        }
         if self.announcement_due().is_some_and(|due| due <= now) {
             self.announce(backend, subscribers);
         }
@@ -233,8 +283,10 @@ impl Roster {
             && let Some(topic) = self.changed.pop_first()
         {
             self.changed_weight -= topic.weight();
-            topic.encode(&mut body);
-            put_varint(&mut body, subscribers.all().get(&topic).map_or(0, BTreeMap::len) as u64);
+            let mut counts = Counts::default();
+            let subscriptions = subscribers.all().get(&topic).into_iter().flat_map(BTreeMap::values);
+            subscriptions.for_each(|subscription| counts.add(subscription.party(), 1));
+            encode_counts(&topic, &counts, self.names_parties, &mut body);
             topics.push(topic);
         }
         self.own.sequence += 1;
@@ -292,7 +344,7 @@ impl Roster {
     fn update_member(
         &mut self,
         now: Instant,
-        totals: &mut Topics<u64>,
+        totals: &mut Topics<Counts>,
         header: Header,
         reader: &mut Reader<'_>,
     ) {
@@ -306,13 +358,42 @@ impl Roster {
         }
         member.last = header;
         member.heard_at = now;
-        while let Some(topic) = Topic::decode(reader)
-            && let Some(count) = reader.varint("count").ok().and_then(|count| u32::try_from(count).ok())
-        {
+        while let Some((topic, counts)) = decode_counts(reader) {
             if has_room || member.counts.contains_key(&topic) {
-                member.set(totals, &topic, count);
+                member.set(totals, topic, counts);
             }
         }
         self.is_incomplete |= has_room && header.topics > Some(member.counts.len() as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_commands::pubsub::TopicKind;
+
+    use super::*;
+
+    #[test]
+    fn counts_with_parties_replace_those_of_the_previous_release() {
+        let topic = Topic::new(TopicKind::Channel, b"c");
+        let [five, six] = ["5", "6"].map(|it| Party::subscriber(Database::default(), it.parse().unwrap()));
+        let mut counts = Counts::default();
+        counts.add(five, 1);
+        counts.add(six, 2);
+        let mut member = Member::default();
+        let mut totals = Topics::default();
+        for (names_parties, bytes, heard) in [
+            (false, &b"\0\x01c\x03"[..], [3, 3]),
+            (true, b"\x04\0\x01c\x02\0\x20\0\x20\x01\0\x40\0\x40\x02", [1, 2]),
+        ] {
+            let mut record = Vec::new();
+            encode_counts(&topic, &counts, names_parties, &mut record);
+            assert_eq!(record, bytes);
+            let (topic, counts) = decode_counts(&mut Reader::new(&record)).unwrap();
+            member.set(&mut totals, topic.clone(), counts);
+            assert_eq!([five, six].map(|party| totals.count(&topic, party)), heard);
+        }
+        member.set(&mut totals, topic, Counts::default());
+        assert!(totals.all().is_empty() && member.counts.is_empty() && member.weight == 0);
     }
 }

@@ -8,9 +8,10 @@ use haystack_commands::glob;
 use haystack_commands::limits::SHARED_BYTES_MIN;
 use haystack_commands::protocol::{Protocol, Reply};
 use haystack_commands::pubsub::{
-    Message, Publication, Topic, TopicKind, database_of_mailbox, is_notified, messages_of, notified_database,
+    Message, Party, Publication, Topic, TopicKind, database_of_mailbox, is_notified, messages_of,
 };
 use haystack_wire::database::Database;
+use haystack_wire::grant::Databases;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{EventKind, Feed};
@@ -29,7 +30,23 @@ const PUSH_COST: usize = 1024;
 /// The mailbox and the log index of a post.
 pub(crate) type PostId = (Database, LogIndex);
 /// The subscribers of each topic.
-pub(super) type Subscribers = Topics<BTreeMap<ConnectionId, Skipped>>;
+pub(super) type Subscribers = Topics<BTreeMap<ConnectionId, Subscription>>;
+
+/// One connection's subscription to one topic.
+#[derive(Debug)]
+pub(super) struct Subscription {
+    /// The database that the connection had selected when it subscribed.
+    pub(super) database: Database,
+    /// The databases that its user has now.
+    pub(super) granted: Databases,
+    pub(super) skipped: Skipped,
+}
+
+impl Subscription {
+    pub(super) const fn party(&self) -> Party {
+        Party::subscriber(self.database, self.granted)
+    }
+}
 
 /// The messages that are known to precede a `SUBSCRIBE`.
 #[derive(Debug, Default)]
@@ -79,8 +96,6 @@ pub(crate) struct Push {
     pub(crate) frame: Bytes,
     /// Whether a reservation covers the frame. If not, each connection copies it into its own limited buffer.
     pub(crate) is_shared: bool,
-    /// The database that a subscriber needs, if the message is a keyspace notification.
-    pub(crate) database: Option<Database>,
 }
 
 #[derive(Debug, Default)]
@@ -187,6 +202,26 @@ impl Subscriptions {
         self.delivered.get(&database).is_none_or(|end| index < end.index)
     }
 
+    /// Gives a subscription the present databases of its user. Returns its party before and after that.
+    pub(super) fn set_granted(
+        &mut self,
+        connection: ConnectionId,
+        topic: &Topic,
+        granted: Databases,
+    ) -> Option<[Party; 2]> {
+        let subscription = self.subscribers.get_mut(topic)?.get_mut(&connection)?;
+        let old = subscription.party();
+        subscription.granted = granted;
+        let new = subscription.party();
+        // A delivery can span loop iterations, and has chosen its targets by their earlier databases.
+        if self.push.as_ref().is_some_and(|push| push.topic == *topic)
+            && self.current.as_ref().is_some_and(|(message, _)| !new.meets(message.publisher))
+        {
+            self.targets.retain(|target| *target != connection);
+        }
+        Some([old, new])
+    }
+
     /// The next message to hand to a connection, unless the budget is spent.
     pub(super) fn next_push(
         &mut self,
@@ -224,7 +259,7 @@ impl Subscriptions {
 
     /// Finds the subscribers of a topic that get the current message, and returns the work done.
     fn start_topic(&mut self, topic: Topic, memory: &Reservations) -> Option<usize> {
-        let (Message { channel, payload }, post) = self.current.as_ref()?;
+        let (Message { channel, publisher, payload }, post) = self.current.as_ref()?;
         let pattern = (topic.kind == TopicKind::Pattern).then_some(&topic.name);
         let cost = pattern.map_or(LOOKUP_COST, |pattern| match_cost(pattern, &channel.name));
         let matches = pattern.is_none_or(|pattern| glob::matches(pattern, &channel.name));
@@ -232,9 +267,8 @@ impl Subscriptions {
             return Some(cost);
         };
         let number = self.received - self.inbox.len() as u64;
-        self.targets.extend(
-            subscribers.iter().filter(|(_, skipped)| !skipped.covers(number, *post)).map(|(id, _)| *id),
-        );
+        let gets = |it: &Subscription| it.party().meets(*publisher) && !it.skipped.covers(number, *post);
+        self.targets.extend(subscribers.iter().filter(|(_, it)| gets(it)).map(|(id, _)| *id));
         let label = Bytes::from(match topic.kind {
             TopicKind::Channel => "message",
             TopicKind::Shard => "smessage",
@@ -250,7 +284,7 @@ impl Subscriptions {
         if is_shared {
             memory.open().attach(std::slice::from_mut(&mut frame));
         }
-        self.push = Some(Push { topic, frame, is_shared, database: notified_database(&channel.name) });
+        self.push = Some(Push { topic, frame, is_shared });
         Some(cost + subscribers.len())
     }
 }
@@ -261,6 +295,38 @@ mod tests {
 
     use super::*;
 
+    fn subscribe(subscriptions: &mut Subscriptions, id: u64, topic: &Topic) {
+        subscriptions.subscribers.update(topic, |subscribers| {
+            let skipped = Skipped { received: 0, posts: Box::default() };
+            let subscription =
+                Subscription { database: Database::default(), granted: Databases::ALL, skipped };
+            subscribers.insert(ConnectionId(id), subscription);
+            true
+        });
+    }
+
+    /// Queues a message for the channel `c` in database 0.
+    fn publish(subscriptions: &mut Subscriptions, payload: Bytes) {
+        let channel = Topic::new(TopicKind::Channel, b"c");
+        let publisher = Party::publisher(Database::default(), Databases::ALL);
+        subscriptions.queue(Item::Message(Message { channel, publisher, payload }, None));
+    }
+
+    #[test]
+    fn a_delivery_that_has_begun_skips_a_subscriber_that_loses_the_database() {
+        let mut subscriptions = Subscriptions::default();
+        let memory = Reservations::new(&Budget::new(1 << 30));
+        let topic = Topic::new(TopicKind::Channel, b"c");
+        (1..=3).for_each(|id| subscribe(&mut subscriptions, id, &topic));
+        publish(&mut subscriptions, "text".into());
+        let mut work = usize::MAX;
+        assert_eq!(subscriptions.next_push(&mut work, &memory).unwrap().0, ConnectionId(1));
+        subscriptions.set_granted(ConnectionId(2), &topic, "5".parse().unwrap());
+        subscriptions.set_granted(ConnectionId(3), &topic, "0,5".parse().unwrap());
+        let rest = std::iter::from_fn(|| Some(subscriptions.next_push(&mut work, &memory)?.0));
+        assert_eq!(Vec::from_iter(rest), [ConnectionId(3)]);
+    }
+
     #[test]
     fn the_frames_of_many_patterns_exceed_the_budget_by_at_most_one() {
         let mut subscriptions = Subscriptions::default();
@@ -269,15 +335,13 @@ mod tests {
         records.set(budget.attainable() - 2 * SHARED_BYTES_MIN as u64 - 1000);
         let memory = Reservations::new(&budget);
         for id in 1..=5 {
-            let pattern = Topic { kind: TopicKind::Pattern, name: "*".repeat(id).into() };
-            subscriptions.subscribers.update(&pattern, |subscribers| {
-                subscribers.insert(ConnectionId(id as u64), Skipped { received: 0, posts: Box::default() });
-                true
-            });
+            subscribe(
+                &mut subscriptions,
+                id,
+                &Topic { kind: TopicKind::Pattern, name: "*".repeat(id as usize).into() },
+            );
         }
-        let channel = Topic { kind: TopicKind::Channel, name: "c".into() };
-        subscriptions
-            .queue(Item::Message(Message { channel, payload: vec![0; SHARED_BYTES_MIN].into() }, None));
+        publish(&mut subscriptions, vec![0; SHARED_BYTES_MIN].into());
         let mut work = usize::MAX;
         let unsent: Vec<_> =
             std::iter::from_fn(|| Some(subscriptions.next_push(&mut work, &memory)?.1.clone())).collect();

@@ -129,7 +129,7 @@ impl Executor {
                 (Step::Reply(known), _) => reply.clone_from(known),
                 // Only this daemon knows all its own subscribers.
                 (Step::Op(Op::Publish { message, .. }), Reply::Integer(_)) => {
-                    *reply = Reply::count(backend.audience.receivers(&message.channel))
+                    *reply = Reply::count(backend.audience.receivers(message))
                 }
                 _ => {}
             }

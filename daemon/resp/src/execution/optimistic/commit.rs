@@ -59,8 +59,9 @@ impl Txn {
         let known = &mut self.inputs.outbox;
         let audience = &mut cx.backend.audience;
         let were_receivers_wrong =
-            known.count_receivers(&buffer.outbox, |channel| audience.receivers(channel));
-        if known.count_subscribers(&buffer.outbox, |channel| audience.subscribers(channel))
+            known.count_receivers(&buffer.outbox, |message| audience.receivers(message));
+        if known
+            .count_subscribers(&buffer.outbox, |channel, publisher| audience.subscribers(channel, publisher))
             || were_receivers_wrong
         {
             return self.repeat_pass(cx);
@@ -148,6 +149,7 @@ impl Txn {
             &mut transaction,
             &self.evaluation.buffer.outbox.publications,
             self.inputs.limits.message_bytes,
+            self.level,
         )?;
         // A database's messages stay in order only if another command's keys do not divert them to another mailbox.
         let chosen = transaction.post().and_then(|(mailbox, ..)| database_of_mailbox(mailbox));
