@@ -40,9 +40,9 @@ pub enum Form {
 pub enum Access {
     /// The command changes nothing.
     Read,
-    /// The reply may have counts, but no stored data.
+    /// The reply may have lengths, or count what the command has changed, but has no stored data.
     Write,
-    /// The command changes its keys, and reveals their data.
+    /// The command changes its keys, and returns, copies or compares their data.
     ReadWrite,
 }
 
@@ -120,6 +120,8 @@ pub struct Definition {
     pub(crate) subcommands: &'static [(&'static str, i32)],
     /// The rights that the command needs.
     pub access: Access,
+    /// Whether the options of a request turn [`Access::Write`] into [`Access::ReadWrite`].
+    has_reading_options: fn(&[Bytes]) -> bool,
     /// Which of its words are keys.
     pub keys: Keys,
     pub(crate) prefetch: Prefetch,
@@ -167,6 +169,7 @@ impl Definition {
             arity,
             subcommands: &[],
             access,
+            has_reading_options: |_| false,
             keys: Keys::Between(1, 1),
             prefetch: Prefetch::Head,
             form,
@@ -175,6 +178,10 @@ impl Definition {
             usage: if matches!(access, Access::Read) { Use::UnlessNoTouch } else { Use::Always },
             event: None,
         }
+    }
+
+    pub(crate) const fn reading_if(self, has_reading_options: fn(&[Bytes]) -> bool) -> Self {
+        Self { has_reading_options, ..self }
     }
 
     pub(crate) const fn caching(self) -> Self {
@@ -307,6 +314,11 @@ impl Request {
     /// The request's internal step, if it has this type.
     pub fn step<T: Internal>(&self) -> Option<&T> {
         (self.internal.as_deref()? as &dyn std::any::Any).downcast_ref()
+    }
+
+    /// Whether the command needs read access.
+    pub(crate) fn reads(&self) -> bool {
+        self.definition.access != Access::Write || (self.definition.has_reading_options)(&self.words)
     }
 
     /// Whether the command may change a key.

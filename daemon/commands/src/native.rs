@@ -248,9 +248,9 @@ impl Native {
         !matches!(self.change, Change::None)
     }
 
-    /// Whether the command needs read access. Conditional writes and counters do not, as in the native protocol.
+    /// Whether the command needs read access. A write does if it returns or compares a value, as in the native protocol.
     pub(crate) const fn reads(&self) -> bool {
-        !self.writes() || matches!(self.output, Output::Value)
+        !self.writes() || self.gets_value() || matches!(self.output, Output::Sum)
     }
 
     /// Whether the command has a single key, and leaves it unchanged.

@@ -149,7 +149,7 @@ impl Op {
     pub fn reads(&self) -> bool {
         match self {
             Self::Native(native) => native.reads(),
-            Self::Family(request) => request.definition.access != Access::Write,
+            Self::Family(request) => request.reads(),
             Self::Publish { .. } => false,
             Self::List(_) | Self::Flush(_) => true,
         }

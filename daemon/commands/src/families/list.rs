@@ -33,7 +33,7 @@ pub(super) static COMMANDS: &[Definition] = &[
         .notifies(LIST, "rpop"),
     command("brpoplpush", 4, ReadWrite, Prefetch::End(Back), rpoplpush).with_keys(Between(1, 2)),
     command("lindex", 3, Read, Preview, lindex),
-    command("linsert", 5, Write, Preview, linsert).notifies(LIST, "linsert"),
+    command("linsert", 5, ReadWrite, Preview, linsert).notifies(LIST, "linsert"),
     command("llen", 2, Read, Head, |request, buffer| ranks::len(request, buffer, Type::List)),
     command("lmove", 5, ReadWrite, Preview, lmove).with_keys(Between(1, 2)),
     command("lmpop", -4, ReadWrite, Preview, pop_many).with_keys(Counted(1)),

@@ -32,7 +32,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("bzpopmin", -3, ReadWrite, Prefetch::End(Front), |request, buffer| bzpop(request, buffer, Front))
         .with_keys(Between(1, -2))
         .notifies(SORTED_SET, "zpopmin"),
-    command("zadd", -4, Write, Members(2), add::zadd),
+    command("zadd", -4, Write, Members(2), add::zadd).reading_if(add::uses_old_scores),
     command("zcard", 2, Read, Head, |request, buffer| ranks::len(request, buffer, Type::SortedSet)),
     command("zcount", 4, Read, Preview, |request, buffer| ranges::count(request, buffer, Score)),
     command("zdiff", -3, Read, Preview, |request, buffer| combine::list(request, buffer, Difference))
@@ -42,7 +42,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     })
     .with_keys(DestinationAndCounted)
     .notifies(SORTED_SET, "zdiffstore"),
-    command("zincrby", 4, Write, Members(2), add::zincrby),
+    command("zincrby", 4, ReadWrite, Members(2), add::zincrby),
     command("zinter", -3, Read, Preview, |request, buffer| combine::list(request, buffer, Intersection))
         .with_keys(Counted(1)),
     command("zintercard", -3, Read, Preview, combine::zintercard).with_keys(Counted(1)),

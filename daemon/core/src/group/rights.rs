@@ -4,8 +4,8 @@ use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::backup::BackupRequest;
-use haystack_wire::message::client::{Request, RequestBody};
-use haystack_wire::message::data::{Call, Kind};
+use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Request, RequestBody};
+use haystack_wire::message::data::{Action, Call, Kind};
 use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::envelope::{CommitOptions, Envelope};
 use haystack_wire::message::fetch::Fetch;
@@ -16,7 +16,7 @@ use haystack_wire::message::query::Query;
 pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
     match &request.body {
         RequestBody::Command(bytes) => match Kind::of(bytes) {
-            Kind::Command => rights.write,
+            Kind::Command => rights.write && (rights.read || !is_cas(bytes)),
             Kind::Call | Kind::Query if rights == Rights::ALL => true,
             Kind::Call => permits_call(rights, bytes),
             // An executor trusts the user that a payload names.
@@ -49,6 +49,11 @@ fn permits_download(rights: Rights, request: &Request, bytes: &Bytes) -> bool {
     }
 }
 
+/// A compare-and-swap that fails returns the stored value, whatever it has expected.
+fn is_cas(command: &[u8]) -> bool {
+    BorrowedWrite::of(command).is_some_and(|write| matches!(write.change, BorrowedChange::Cas { .. }))
+}
+
 fn permits_call(rights: Rights, command: &Bytes) -> bool {
     let envelope = Envelope::open(command);
     let (options, call) =
@@ -56,15 +61,18 @@ fn permits_call(rights: Rights, command: &Bytes) -> bool {
     // An origin trusts the reply in a receipt. Only a gateway checks its user's rights to flush and to list, and records a flush
     // in the audit trail.
     let needs_all = Call::is_execute_for(call) || Call::is_flush(call) || !options.guard.scopes.is_empty();
-    !needs_all && rights.write && (rights.read || !returns_values(call))
+    !needs_all && rights.write && (rights.read || !reveals_values(call))
 }
 
-/// Whether a call returns stored data, and so needs read rights. The result of a condition or of a counter update does
-/// not count.
-fn returns_values(call: &Bytes) -> bool {
+/// Whether a call returns or compares stored data, and so needs read rights. Tests of a key's existence and version do not
+/// count, since every write reports both.
+fn reveals_values(call: &Bytes) -> bool {
     match decode_whole(call, "call") {
         Ok(Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. }) => {
-            transaction.ops().any(|op| op.action.is_read())
+            transaction.conditions.iter().any(|condition| condition.test.needs_value())
+                || transaction
+                    .ops()
+                    .any(|op| op.action.is_read() || matches!(op.action, Action::Increment(_)))
         }
         Ok(Call::Prepare { keys, .. }) => keys.iter().any(|wanted| wanted.needs_value),
         Ok(Call::Recover { .. } | Call::Subscribe { .. }) => true,

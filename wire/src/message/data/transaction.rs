@@ -193,7 +193,8 @@ fn number_in(item: Option<&Item>) -> Option<i64> {
 }
 
 impl Test {
-    const fn needs_value(&self) -> bool {
+    /// Whether the result of the test depends on the stored value.
+    pub const fn needs_value(&self) -> bool {
         matches!(self, Self::Value(_) | Self::AtLeast(_) | Self::AtMost(_) | Self::Flushable)
     }
 

@@ -64,6 +64,12 @@ impl Flags {
     }
 }
 
+/// Whether the options of a `ZADD` return or compare stored scores.
+pub(super) fn uses_old_scores(words: &[Bytes]) -> bool {
+    let mut flags = Flags::default();
+    flags.parse(&words[2..]).is_ok() && (flags.incr || flags.gt || flags.lt)
+}
+
 fn add(request: &Request, buffer: &mut WriteBuffer, mut flags: Flags) -> Result<Reply, Reply> {
     let pairs = flags.parse(&request.words[2..])?;
     let scores: Option<Vec<f64>> = pairs.iter().map(|[score, _]| parse_double(score)).collect();

@@ -18,7 +18,7 @@ fn each_operation_needs_exactly_its_rights() {
     let [low, high] = &spread_keys("key", 2)[..] else { unreachable!() };
     let across = |first: Op, second: Op| Txn::new().then(first).then(second);
     // A transaction across partitions takes locks, so it needs `w` even to read.
-    let attempts: [(&str, &str, Attempt); 17] = [
+    let attempts: [(&str, &str, Attempt); 20] = [
         ("ttl", "r", &|client| client.ttl(low).err()),
         ("list", "r", &|client| client.list("").find_map(Result::err)),
         ("watch", "r", &|client| client.watch(low).err()),
@@ -29,11 +29,18 @@ fn each_operation_needs_exactly_its_rights() {
         ("expire", "w", &|client| client.expire(low, 2 * HOUR).err()),
         ("persist", "w", &|client| client.persist(high).err()),
         ("write across", "w", &|client| client.txn(across(Op::put(low, "2"), Op::delete(high))).err()),
-        ("incr", "w", &|client| client.incr(low, 1).err()),
+        ("incr", "rw", &|client| client.incr(low, 1).err()),
+        ("cas", "rw", &|client| client.cas(low, Expect::Absent, "2").err()),
+        ("bound", "rw", &|client| {
+            client.txn(Txn::new().when(Condition::at_least(low, 1)).then(Op::delete(low))).err()
+        }),
+        ("existence", "w", &|client| {
+            client.txn(Txn::new().when(Condition::absent(low)).then(Op::put(low, "2"))).err()
+        }),
         ("cas_with_ttl", "rw", &|client| client.cas_with_ttl(low, Expect::Absent, "2", HOUR).err()),
         ("read low, write high", "rw", &|client| client.txn(across(Op::get(low), Op::delete(high))).err()),
         ("write low, read high", "rw", &|client| client.txn(across(Op::delete(low), Op::get(high))).err()),
-        ("condition", "w", &|client| {
+        ("condition", "rw", &|client| {
             client.txn(Txn::new().when(Condition::value(low, "1")).then(Op::delete(low))).err()
         }),
         ("delete_prefix", "rw", &|client| client.delete_prefix("key").err()),

@@ -148,6 +148,7 @@ fn envelope_around_anything_but_prepare_or_execute_is_malformed() {
 
 #[test]
 fn latch_requests_and_wrapped_calls_need_the_rights_of_what_they_do() {
+    let delete = Leader::new().transact(1, Transaction::single("a".into(), Action::Delete));
     let cases = [
         (encode_whole(&Query::Fetch(Fetch::peek(wanted("a")))), [true, false, true]),
         (encode_whole(&take(1, "a")), [false, false, true]),
@@ -155,8 +156,9 @@ fn latch_requests_and_wrapped_calls_need_the_rights_of_what_they_do() {
         (Envelope::encode_call(Level::LATEST, &MERGED, &prepare(1, "a")), [false, false, true]),
         (
             Envelope::encode_call(Level::LATEST, &MERGED, &Leader::new().increment(1, "a")),
-            [false, true, true],
+            [false, false, true],
         ),
+        (Envelope::encode_call(Level::LATEST, &MERGED, &delete), [false, true, true]),
     ];
     let rights = [(true, false), (false, true), (true, true)].map(|(read, write)| Rights {
         read,
