@@ -22,6 +22,8 @@ use super::memory::{DiskShortfall, Footprint, MemoryUsage};
 use super::roles::ZONES;
 use super::shared::{BackupVerdict, NAMED_SETTINGS};
 use crate::codec::{Decode as _, DecodeError, Reader};
+use crate::database::Database;
+use crate::grant::Grant;
 use crate::ids::NodeId;
 
 /// The gossip tags of the ports in [`NodeDetails::ports`].
@@ -56,6 +58,19 @@ impl Details {
     /// Removes the text that was taken from stored keys.
     pub fn omit_key_names(&mut self) {
         self.cross_partition.iter_mut().for_each(|rate| rate.key = KeyName::of(b""));
+    }
+
+    /// Removes the cache rules and the sizes of databases that reach beyond a grant.
+    pub fn confine_to(&mut self, grant: &Grant) {
+        let Some(usage) = &mut self.caches else { return };
+        let covers = |database, prefix: &[u8]| grant.check_name(database, prefix).is_ok();
+        usage.rules.retain(|it| covers(it.rule.scope.database, &it.rule.scope.prefix));
+        for (database, bytes) in Database::all().zip(&mut usage.databases) {
+            if !covers(database, b"") {
+                *bytes = 0;
+            }
+        }
+        self.caches.take_if(|usage| usage.rules.is_empty());
     }
 }
 

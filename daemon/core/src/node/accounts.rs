@@ -74,6 +74,14 @@ impl Access {
         }
     }
 
+    /// The client's grant, if some database or name lies outside it.
+    pub(super) fn confinement(&self) -> Option<&Grant> {
+        match self {
+            Self::Shared(_) => None,
+            Self::User(account) => Some(&account.grant).filter(|grant| grant.is_confined()),
+        }
+    }
+
     /// The client as the audit trail names it.
     pub(super) fn actor(&self) -> String {
         match self {

@@ -26,6 +26,7 @@ use super::cluster::{Cluster, Liveness, node_info};
 use super::coordinator::CoordinatorRole;
 use super::{Context, cross_partition};
 use crate::group::Group;
+use crate::node::accounts::Access;
 use crate::node::transport::Transport;
 use crate::node::worker::{Worker, apply_ages};
 use crate::store::Store;
@@ -51,8 +52,12 @@ impl StatusReply {
         for (link, id) in self.requests {
             let mut details = Box::new(self.details.clone());
             // Any client may ask for the status, but only a reader may see the names of keys.
-            if !transport.access_of(link).is_some_and(|access| access.cluster_rights().read) {
+            let access = transport.access_of(link);
+            if !access.is_some_and(|access| access.cluster_rights().read) {
                 details.omit_key_names();
+            }
+            if let Some(grant) = access.and_then(Access::confinement) {
+                details.confine_to(grant);
             }
             transport.reply_to_client(link, &ServerMessage::Details(details));
             let reply = AdminReply::Status(Box::new(self.status.clone()));
