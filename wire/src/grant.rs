@@ -160,6 +160,11 @@ impl Grant {
         self.databases != Databases::ALL || !self.has_all_names()
     }
 
+    /// Whether the user may flush. A flush deletes only the keys of the grant, so it needs `admin` only if those are all keys.
+    pub fn may_flush(&self) -> bool {
+        self.rights.write && (self.rights.admin || self.is_confined())
+    }
+
     /// Whether one of the prefixes covers a name.
     #[inline]
     pub fn has_prefix_of(&self, name: &[u8]) -> bool {

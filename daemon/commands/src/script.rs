@@ -473,7 +473,7 @@ impl Scope {
         op.channel().map_or(Ok(()), |channel| self.check_channel(channel))?;
         if op.writes() && !self.may_write
             || op.reads() && !self.grant.rights.read
-            || matches!(op, Op::Flush(_)) && !self.grant.rights.admin
+            || matches!(op, Op::Flush(_)) && !self.grant.may_flush()
         {
             return Err(Reply::error(format!(
                 "NOPERM this user has no permissions to run the '{}' command",

@@ -70,7 +70,7 @@ pub(crate) enum User {
         /// Users file, as in `resp_users`; it is created if it does not exist
         #[structopt(long, value_name = "FILE", default_value = USERS_FILE, parse(from_os_str))]
         file: PathBuf,
-        /// Any of read, write and admin, with commas. admin adds SCRIPT FLUSH and, with write, FLUSHDB
+        /// Any of read, write and admin, with commas. Without --db or --prefix, FLUSHDB needs admin
         #[structopt(long, value_name = "RIGHTS", default_value = "read,write", parse(try_from_str = Rights::from_words))]
         rights: Rights,
         /// Allow only these databases, such as 5 or 1,2

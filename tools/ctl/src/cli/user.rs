@@ -43,11 +43,10 @@ pub(crate) struct Named {
 pub(crate) struct Add {
     #[structopt(flatten)]
     pub(crate) user: Named,
-    /// Any of read, write and admin, with commas. admin adds SCRIPT FLUSH and, with write, FLUSHDB
+    /// Any of read, write and admin, with commas. Without --db or --prefix, FLUSHDB needs admin
     #[structopt(long, value_name = "RIGHTS", default_value = "read,write", parse(try_from_str = Rights::from_words))]
     pub(crate) rights: Rights,
-    /// Allow only these databases, such as 5 or 1,2. As in Redis, all databases share the channels, which only --prefix
-    /// separates
+    /// Allow only these databases, such as 5 or 1,2, and their channels
     #[structopt(long, value_name = "LIST", default_value = "all")]
     pub(crate) db: Databases,
     /// Allow only the keys that begin with this text; may be repeated [default: all keys]

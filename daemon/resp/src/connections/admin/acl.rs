@@ -22,7 +22,7 @@ fn commands(user: &User) -> String {
         (read, "-@read -psubscribe -pubsub -ssubscribe -subscribe"),
         (write, "-@write -publish -spublish"),
         (admin, "-client|kill"),
-        (admin && write, "-flushall -flushdb"),
+        (user.may_flush(), "-flushall -flushdb"),
         (user.is_cluster_admin(), "-config|resetstat -config|set -script|flush"),
         (user.reads_all(), "-latency|histogram -script|show"),
         (user.sees_other_users(), "-acl|list -acl|users -monitor"),

@@ -108,7 +108,7 @@ impl User {
         if has_right { Ok(()) } else { Err(Reply::error(refusal())) }
     }
 
-    /// Whether the user may affect the users of all databases. A user of some databases has `admin` only to flush those.
+    /// Whether the user may affect the users of all databases.
     pub(crate) fn is_cluster_admin(&self) -> bool {
         self.rights.admin && self.databases == Databases::ALL
     }

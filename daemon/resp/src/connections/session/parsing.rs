@@ -70,7 +70,7 @@ impl Session {
 
     pub(crate) fn check_flush(&self, command: &Command) -> Result<(), Reply> {
         let user = self.user()?;
-        user.check_right(user.rights.admin && user.rights.write, command.name)
+        user.check_right(user.may_flush(), command.name)
     }
 
     /// Parses `FLUSHDB` or `FLUSHALL` in a transaction.
