@@ -64,7 +64,8 @@ impl User {
     }
 
     fn parse(line: &str) -> Result<Self, String> {
-        let words = protocol::split(line.as_bytes()).ok_or("a quote is not closed")?;
+        let (databases, rest) = split_off_databases(line);
+        let words = protocol::split(rest.as_bytes()).ok_or("a quote is not closed")?;
         let [name, hash, rights, prefixes @ ..] = &words[..] else {
             return Err(
                 "expected NAME HASH RIGHTS [PREFIX...]; `haystackd user add` writes such a line".to_owned()
@@ -90,15 +91,21 @@ impl User {
             return Err("the line has a typographic quote: use \"".to_owned());
         }
         let prefixes = prefixes.iter().cloned().map(Bytes::from).collect();
+        let rights = databases.iter().fold(rights.into_owned(), |list, number| format!("{list},db={number}"));
         Self::new(&name, credential, Grant::from_words(&rights, prefixes)?)
     }
 
     /// The rights, databases and prefixes, as in the file.
     pub fn grants(&self) -> String {
         let prefixes = self.prefixes.iter().filter(|prefix| !prefix.is_empty());
-        // Within quotes, a `#` may follow a space, and a `*` may precede one.
         prefixes.fold(self.grant.to_words(), |line, prefix| {
-            format!("{line} {}", protocol::quote(prefix).replace('#', "\\x23").replace("* ", "\\x2a "))
+            // Within quotes, a `#` may follow a space, and a `*` may precede one.
+            let word = protocol::quote(prefix).replace('#', "\\x23").replace("* ", "\\x2a ");
+            if listed_databases(&word).is_some() {
+                format!("{line} \"{word}\"")
+            } else {
+                format!("{line} {word}")
+            }
         })
     }
 
@@ -130,6 +137,28 @@ impl User {
     pub(crate) fn check_key(&self, context: Context, name: &[u8]) -> Result<(), Reply> {
         check_key(&self.name, &self.grant, context, name)
     }
+}
+
+/// The list in a word such as `db=5` or `db=1,2`.
+fn listed_databases(word: &str) -> Option<&str> {
+    word.strip_prefix("db=")
+        .filter(|list| list.starts_with(|c: char| c.is_ascii_digit()))
+        .filter(|list| list.chars().all(|c| c.is_ascii_digit() || c == ','))
+}
+
+/// Returns the numbers in a line's unquoted words such as `db=5`, and the line without those words. `ACL LIST` and Valkey's
+/// files name databases in this way. Read as a prefix, such a word would leave the user in all databases.
+fn split_off_databases(line: &str) -> (Vec<&str>, String) {
+    let mut numbers = Vec::new();
+    let mut rest = String::new();
+    for word in line.split_inclusive([' ', '\t']) {
+        match listed_databases(word.trim_ascii_end()) {
+            // The text before the word splits only if it has closed all its quotes.
+            Some(list) if protocol::split(rest.as_bytes()).is_some() => numbers.extend(list.split(',')),
+            _ => rest += word,
+        }
+    }
+    (numbers, rest)
 }
 
 impl fmt::Display for User {
@@ -274,6 +303,21 @@ mod tests {
     }
 
     #[test]
+    fn an_unquoted_list_of_databases_is_no_prefix() {
+        let hash = Credential::of_token(b"t");
+        let parse = |grants: &str| User::parse(&format!("web {hash} {grants}")).unwrap();
+        for (written, meant) in [
+            ("read db=5", "read,db=5"),
+            ("read,db=1 a/ db=2,3\tb/", "read,db=1,db=2,db=3 a/ b/"),
+            ("read 'db=5'", "read \"db=5\""),
+            ("read 'a db=5 b' db=main db=5/", "read \"a db=5 b\" db=5/ db=main"),
+        ] {
+            assert_eq!(parse(written).grants(), meant);
+            assert_eq!(parse(written), parse(meant));
+        }
+    }
+
+    #[test]
     fn default_password_has_all_rights_and_survives_a_reload_unless_it_changes() {
         let load = |password: &str| Users::default().with_default_password(password.as_bytes());
         let user = Arc::clone(load("secret").unwrap().named(b"default").next().unwrap());
@@ -295,6 +339,7 @@ mod tests {
             ("web hunter2 read".to_owned(), "second word"),
             (format!("web {hash} read, write"), "unknown right"),
             (format!("web {hash} read,db=16"), "invalid database"),
+            (format!("web {hash} read db=16"), "invalid database"),
             (format!("web {hash} read a/ # all of them"), "comment"),
             (format!("web {hash} read \"a"), "quote"),
             (format!("web {hash} read a/\rapp {hash} read"), "control character"),
