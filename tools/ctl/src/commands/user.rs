@@ -1,5 +1,6 @@
 //! `user`: the users of the Redis port and of native clients, for all nodes at once.
 
+mod leftovers;
 mod logins;
 
 use std::io::{self, IsTerminal as _};
@@ -7,6 +8,7 @@ use std::io::{self, IsTerminal as _};
 use bytes::Bytes;
 use haystack_copy::{delete_libraries, has_libraries, libraries_remedy};
 use haystack_password::Credential;
+use haystack_status::caches;
 use haystack_wire::database::Database;
 use haystack_wire::grant::Databases;
 use haystack_wire::message::shared::{Reading, User};
@@ -164,6 +166,7 @@ fn apply(
     }
     let mut description = String::new();
     let mut has_logins = true;
+    let mut grants = (None, None);
     let changed = editor.change_latest(|reading| {
         has_logins = reading.local.users.is_some();
         let (user, done) = edit(in_effect(reading, name)).map_err(|problem| refused(&problem))?;
@@ -171,6 +174,8 @@ fn apply(
             return Err(refused(&format!("nothing is set for {name}: see `haystackctl user list`")));
         }
         description = done;
+        let present = user.as_ref().filter(|user| !user.hashes.is_empty());
+        grants = (in_effect(reading, name).map(User::grant), present.map(User::grant));
         Ok(change_to(user, name, reading))
     });
     if let Err(mut failure) = changed {
@@ -182,6 +187,9 @@ fn apply(
     }
     editor.confirm(CATCHES_UP);
     say(&description);
+    if let (old, Some(new)) = &grants {
+        leftovers::warn(name, old.as_ref(), new, &caches::rules(&view), context);
+    }
     if !has_logins {
         say(
             "warning: this daemon has no Redis port that asks for a password. Passwords apply only where `resp_users` or a \
