@@ -57,6 +57,8 @@ levels! {
         LinkedDeliveries,
         /// Messages of pub/sub name their publishers' databases, and counts of subscriptions those of their subscribers.
         ConfinedChannels,
+        /// A user can be [suspended](crate::message::shared::User::is_suspended).
+        SuspendedUsers,
     }
 }
 

@@ -42,6 +42,7 @@ use haystack_instrument::mutation::Mutations;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::ClusterId;
 use haystack_wire::keys::{KEY_BYTES, KeyId, KeyRing};
+use haystack_wire::level::Feature;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::caches::{CacheRules, Scope};
 use haystack_wire::message::roles::is_zone_list;
@@ -104,6 +105,11 @@ pub fn command_for(change: &Change, situation: &Situation<'_>) -> Result<Directo
     let version = (newest.version + 1).max(situation.unix_ms.unwrap_or(0));
     let mut next = successor(directory, newest, version);
     match change {
+        Change::User { new: Some(new), .. }
+            if new.user.is_suspended && !level.has(Feature::SuspendedUsers) =>
+        {
+            return Err(AdminReply::Refused(User::SUSPENSION_NEEDS_LEVEL.to_owned()));
+        }
         Change::User { name, expected, new } => {
             expect(newest.entry(name), expected.as_ref())?;
             set_user(&mut next.users, name, new.as_ref()).map_err(AdminReply::Refused)?;

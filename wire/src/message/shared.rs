@@ -95,6 +95,8 @@ pub struct User {
     pub databases: Databases,
     /// Its key for native clients. A users file has none, and neither has a cluster below feature level 9.
     pub key: Option<UserKey>,
+    /// Whether its passwords and its key are refused for now. Never in a users file, or below feature level 10.
+    pub is_suspended: bool,
 }
 
 /// A user of the shared configuration.
@@ -257,6 +259,10 @@ impl User {
     /// The user of a client that sends no name.
     pub const DEFAULT_NAME: &str = "default";
 
+    /// Why a cluster below [`Feature::SuspendedUsers`](crate::level::Feature::SuspendedUsers) refuses a suspended user.
+    pub const SUSPENSION_NEEDS_LEVEL: &str =
+        "suspending a user needs feature level 10: upgrade all nodes, and run `haystackctl upgrade finalize`";
+
     /// Whether `name` may be a user's name.
     ///
     /// # Errors
@@ -273,6 +279,11 @@ impl User {
     /// hosts and between starts, so a comparison says nothing.
     pub fn has_host_password(&self) -> bool {
         self.hashes.iter().any(|hash| has_host_salt(hash))
+    }
+
+    /// Whether the user is neither removed nor suspended.
+    pub const fn may_log_in(&self) -> bool {
+        !self.hashes.is_empty() && !self.is_suspended
     }
 
     /// What the user may do.

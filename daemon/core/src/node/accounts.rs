@@ -20,9 +20,9 @@ pub(super) struct Account {
 
 pub(super) type Accounts = BTreeMap<UserKey, Arc<Account>>;
 
-/// The accounts of the users that have a key, and are not removed.
+/// The accounts of the users that have a key, and may log in.
 pub(super) fn accounts_of(entries: &[UserEntry]) -> Accounts {
-    let users = entries.iter().map(|entry| &entry.user).filter(|user| !user.hashes.is_empty());
+    let users = entries.iter().map(|entry| &entry.user).filter(|user| user.may_log_in());
     users
         .filter_map(|user| {
             let key = user.key?;

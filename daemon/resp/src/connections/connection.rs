@@ -308,7 +308,9 @@ impl Connection {
         let Some(old) = self.session.user.take() else { return };
         self.session.user = users.renew(&old);
         match &self.session.user {
-            None => self.close(Some(Reply::error("NOAUTH the token of this connection has been revoked"))),
+            None => self.close(Some(Reply::error(
+                "NOAUTH the token of this connection has been revoked, or its user suspended",
+            ))),
             Some(new) if new.grant != old.grant => {
                 self.session.abort_transaction();
                 self.renew_subscriptions(shared);

@@ -20,6 +20,10 @@ pub(crate) enum UserCommand {
     Revoke(Revoke),
     /// Replace a user's rights, databases and prefixes, also for its open connections
     Rights(Grant),
+    /// Close a user's connections, and refuse its passwords and its key until `user resume`
+    Suspend(Named),
+    /// Let a suspended user log in again, with the passwords, key and rights that it has
+    Resume(Named),
     /// Remove a user, even one that the hosts' files define, and close its connections
     Remove(Named),
     /// Forget all that these commands have set for a user, so that the hosts' files decide again

@@ -8,9 +8,10 @@ use std::io::{self, IsTerminal as _};
 use bytes::Bytes;
 use haystack_copy::{delete_libraries, has_libraries, libraries_remedy};
 use haystack_password::Credential;
-use haystack_status::caches;
+use haystack_status::{Levels, caches};
 use haystack_wire::database::Database;
 use haystack_wire::grant::Databases;
+use haystack_wire::level::Feature;
 use haystack_wire::message::shared::{Reading, User};
 use rustix::fs::{FileType, fstat};
 use schemars::JsonSchema;
@@ -21,6 +22,7 @@ use super::init::save_users;
 use super::secret::{Secret, new_secret};
 use super::shared::users::{change_to, existing, in_effect, local_users};
 use super::shared::{CATCHES_UP, Editor};
+use super::status;
 use crate::cli::UserCommand;
 use crate::context::{Context, confirm, say};
 use crate::failure::{Exit, Failure};
@@ -57,7 +59,7 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
                         rights: asked.rights,
                         prefixes,
                         databases: asked.db,
-                        key: None,
+                        ..User::default()
                     };
                     let done = format!("added {name} ({})", grants(&user));
                     Ok((Some(user), done))
@@ -101,6 +103,23 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
             }
             let done = format!("{} now has {}", user.name, grants(&user));
             Ok((Some(user), done))
+        }),
+        UserCommand::Suspend(asked) => {
+            let view = status::ask(context)?;
+            view.founded()?;
+            // A daemon of the previous release could not decode the change, and would never answer.
+            if !Levels::current(&view.base).has(Feature::SuspendedUsers) {
+                return Err(refused(User::SUSPENSION_NEEDS_LEVEL));
+            }
+            let name = &asked.name;
+            apply(context, name, None, &|old| {
+                let user = User { is_suspended: true, ..existing(name, old)? };
+                Ok((Some(user), format!("{name} is suspended until `haystackctl user resume {name}`")))
+            })
+        }
+        UserCommand::Resume(asked) => apply(context, &asked.name, None, &|old| {
+            let user = User { is_suspended: false, ..existing(&asked.name, old)? };
+            Ok((Some(user), format!("{} may log in", asked.name)))
         }),
         UserCommand::Remove(asked) => apply(context, &asked.name, None, &|old| {
             let User { name, rights, .. } = existing(&asked.name, old)?;
@@ -274,6 +293,8 @@ struct UserJson {
     databases: Vec<u8>,
     /// Whether it has a key for native clients.
     has_key: bool,
+    /// Whether it is suspended.
+    suspended: bool,
     /// The number of its passwords; 0 for a removed user.
     passwords: usize,
     /// Where it is defined: `cluster` or `file`.
@@ -305,6 +326,7 @@ fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, F
             prefixes: user.prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix).into()).collect(),
             databases: user.databases.iter().map(Database::number).collect(),
             has_key: user.key.is_some(),
+            suspended: user.is_suspended,
             passwords: user.hashes.len(),
             source: source(user),
             ignores_file: is_ignored(user),
@@ -316,7 +338,7 @@ fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, F
         let note = if is_ignored(user) { "; the edit of this host's file is ignored" } else { "" };
         vec![
             user.name.clone(),
-            user.rights.to_words(),
+            format!("{}{}", user.rights.to_words(), if user.is_suspended { " (suspended)" } else { "" }),
             keys_of(user),
             format!("{}{}", user.hashes.len(), if user.key.is_some() { " and a key" } else { "" }),
             match connections(user)[..] {

@@ -32,6 +32,8 @@ const HASHES: Many<Text> = Many::of(2, 1, Text(SECRET_LIMIT));
 const PREFIXES: Many<Blob> = Many::of(MESSAGE_LIMIT, 1, Blob(KEY_LIMIT));
 /// The bit beside a user's rights which says that its databases and its key follow the prefixes.
 const HAS_GRANTS: u8 = 8;
+/// The bit beside a user's rights for [`User::is_suspended`].
+const IS_SUSPENDED: u8 = 16;
 const KEY_IDS: Many<Raw> = Many::of(2, size_of::<KeyId>(), Raw);
 
 /// The fixed-width encoding of the types of key files.
@@ -94,11 +96,18 @@ impl Decode for SharedConfig {
     }
 }
 
+/// A user's rights, and the bits beside them.
+fn bits_of(user: &User) -> u8 {
+    let has_grants = if user.needs_grants() { HAS_GRANTS } else { 0 };
+    let is_suspended = if user.is_suspended { IS_SUSPENDED } else { 0 };
+    user.rights.bits() | has_grants | is_suspended
+}
+
 impl Encode for User {
     fn encode<B: BufMut>(&self, out: &mut B) {
         Text(USER_NAME_LIMIT).put(&self.name, out);
         HASHES.put(&self.hashes, out);
-        out.put_u8(self.rights.bits() | if self.needs_grants() { HAS_GRANTS } else { 0 });
+        out.put_u8(bits_of(self));
         PREFIXES.put(&self.prefixes, out);
         if self.needs_grants() {
             self.databases.encode(out);
@@ -114,13 +123,13 @@ impl Decode for User {
         let bits = reader.u8("User.rights")?;
         let prefixes = PREFIXES.get(reader, "User.prefixes")?;
         let rights = Rights::from_bits(bits);
-        let mut user = Self { name, hashes, rights, prefixes, databases: Databases::ALL, key: None };
+        let is_suspended = bits & IS_SUSPENDED != 0;
+        let mut user = Self { name, hashes, rights, prefixes, is_suspended, ..Self::default() };
         if bits & HAS_GRANTS != 0 {
             user.databases = Databases::decode(reader)?;
             user.key = Maybe(Access).get(reader, "User.key")?;
         }
-        let expected = rights.bits() | if user.needs_grants() { HAS_GRANTS } else { 0 };
-        if bits == expected { Ok(user) } else { Err(DecodeError::Invalid("User.rights")) }
+        if bits == bits_of(&user) { Ok(user) } else { Err(DecodeError::Invalid("User.rights")) }
     }
 }
 

@@ -127,8 +127,11 @@ fn of_settings(old: Option<&Settings>, new: &Settings) -> String {
 fn of_user(name: &str, old: Option<&UserEntry>, new: Option<&UserEntry>) -> String {
     let Some(UserEntry { user, replaces }) = new else { return format!("user reset {name}") };
     let has_other_key = old.and_then(|old| old.user.key) != user.key;
+    let was_suspended = old.is_some_and(|old| old.user.is_suspended);
     let verb = match old.map(|old| &old.user.hashes) {
         _ if user.hashes.is_empty() => return format!("user remove {name}"),
+        _ if user.is_suspended && !was_suspended => "suspend",
+        _ if was_suspended && !user.is_suspended => "resume",
         _ if has_other_key && user.key.is_some() => "key",
         _ if has_other_key => "revoke --key",
         None if replaces.is_some() => "change",

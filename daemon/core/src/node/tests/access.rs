@@ -188,8 +188,15 @@ impl Lab {
     /// The change that gives a user this grant and key.
     fn change(&self, name: &str, grant: Grant, key: Option<UserKey>) -> Change {
         let Grant { rights, databases, prefixes } = grant;
-        let user =
-            User { name: name.to_owned(), hashes: vec!["hash".to_owned()], rights, prefixes, databases, key };
+        let user = User {
+            name: name.to_owned(),
+            hashes: vec!["hash".to_owned()],
+            rights,
+            prefixes,
+            databases,
+            key,
+            is_suspended: false,
+        };
         let expected = self.sim.node(0).shared().entry(name).cloned();
         Change::User { name: name.to_owned(), expected, new: Some(UserEntry { user, replaces: None }) }
     }

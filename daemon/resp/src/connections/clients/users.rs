@@ -198,11 +198,11 @@ impl Users {
         Self { by_name, changing, decoy, superseded: None }
     }
 
-    /// The users that these records describe. A hash that cannot be read lets nobody in.
+    /// The users that these records describe. A hash that cannot be read lets nobody in, and a suspended user is left out.
     pub fn from_records<'a>(records: impl IntoIterator<Item = &'a shared::User>) -> Self {
         let mut by_name = BTreeMap::new();
         let mut changing = BTreeMap::new();
-        for record in records {
+        for record in records.into_iter().filter(|record| record.may_log_in()) {
             let mut users = record.hashes.iter().filter_map(|hash| {
                 User::new(&record.name, hash.parse().ok()?, record.grant()).ok().map(Arc::new)
             });
@@ -221,6 +221,7 @@ impl Users {
             prefixes: user.prefixes.iter().filter(|prefix| !prefix.is_empty()).cloned().collect(),
             databases: user.databases,
             key: None,
+            is_suspended: false,
         };
         self.iter().map(record).collect()
     }

@@ -63,7 +63,8 @@ pub(super) fn users_in_effect(file: &str, shared: &SharedConfig) -> String {
     kept.chain(shared.users.iter().filter_map(|entry| line(&entry.user))).map(|line| line + "\n").collect()
 }
 
-/// A line holds one password. If a user has two, `restore` adds the older one.
+/// A line holds one password. If a user has two, `restore` adds the older one. A line cannot suspend a user, so such a
+/// user gets none, and `restore` adds it too.
 fn line(user: &User) -> Option<String> {
     let escape = |byte: &u8| match *byte {
         byte if byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte) => char::from(byte).to_string(),
@@ -71,7 +72,8 @@ fn line(user: &User) -> Option<String> {
     };
     let quote = |prefix: &bytes::Bytes| format!(" \"{}\"", prefix.iter().map(escape).collect::<String>());
     let prefixes: String = user.prefixes.iter().filter(|prefix| !prefix.is_empty()).map(quote).collect();
-    Some(format!("{} {} {}{prefixes}", user.name, user.hashes.last()?, user.grant().to_words()))
+    let hash = user.hashes.last().filter(|_| !user.is_suspended)?;
+    Some(format!("{} {hash} {}{prefixes}", user.name, user.grant().to_words()))
 }
 
 #[cfg(test)]
@@ -82,17 +84,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changed_and_removed_users_do_not_return() {
+    fn changed_removed_and_suspended_users_do_not_return() {
         let entry = |name: &str, hashes: &[&str]| {
             let hashes = hashes.iter().map(|hash| (*hash).to_owned()).collect();
             let prefixes = vec!["a #".into()];
             let databases = "1,2".parse().unwrap();
-            let user =
-                User { name: name.to_owned(), hashes, rights: Rights::ALL, prefixes, databases, key: None };
+            let user = User {
+                name: name.to_owned(),
+                hashes,
+                rights: Rights::ALL,
+                prefixes,
+                databases,
+                key: None,
+                is_suspended: name == "suspended",
+            };
             UserEntry { user, replaces: None }
         };
-        let users = vec![entry("changed", &["H2", "H3"]), entry("removed", &[])];
-        let file = "# Users.\n changed H1 read\n\"removed\" H1 read\nkept H1 read\n";
+        let users = vec![entry("changed", &["H2", "H3"]), entry("removed", &[]), entry("suspended", &["H1"])];
+        let file = "# Users.\n changed H1 read\n\"removed\" H1 read\nkept H1 read\nsuspended H1 read\n";
         assert_eq!(
             users_in_effect(file, &SharedConfig { users, ..SharedConfig::default() }),
             "# Users.\nkept H1 read\nchanged H3 read,write,admin,db=1,db=2 \"a\\x20\\x23\"\n"

@@ -110,7 +110,7 @@ fn outputs() -> Vec<Output> {
         output::<init::files::WrittenJson>("authority add, authority retire, authority use, bundle, certificate, install, refresh, user save"),
         output::<key::NewKeyJson>("key client, key new"),
         output::<key::KeyRingJson>("key add, key remove, key rotate, key use"),
-        output::<user::UserChangeJson>("user add, user passwd, user remove, user reset, user revoke, user rights"),
+        output::<user::UserChangeJson>("user add, user passwd, user remove, user reset, user resume, user revoke, user rights, user suspend"),
         output::<user::UsersJson>("user list"),
     ]
 }
