@@ -18,7 +18,7 @@ use super::config::Port;
 use super::failover::Listener;
 use super::login::Login;
 use super::memory::{Intake, Memory};
-use super::monitor::{Transcript, check_monitor};
+use super::monitor::Transcript;
 use super::pipeline::{Arrival, Flights, Input, KEPT_BYTES, Life, Output, Request, Run, Stage};
 use super::pubsub::Subscriber;
 use super::resends::{Trace, UncertainWrites};
@@ -303,22 +303,6 @@ impl Connection {
         }
     }
 
-    pub(super) fn renew_user(&mut self, shared: &mut Shared) {
-        let Some(users) = shared.logins.users() else { return };
-        let Some(old) = self.session.user.take() else { return };
-        self.session.user = users.renew(&old);
-        match &self.session.user {
-            None => self.close(Some(Reply::error(
-                "NOAUTH the token of this connection has been revoked, or its user suspended",
-            ))),
-            Some(new) if new.grant != old.grant => {
-                self.session.abort_transaction();
-                self.renew_subscriptions(shared);
-            }
-            Some(_) => {}
-        }
-    }
-
     pub(super) fn is_finished(&self) -> bool {
         match self.life.stage {
             Stage::Open | Stage::Ended | Stage::Closing(Some(_)) => false,
@@ -392,17 +376,6 @@ impl Connection {
         std::mem::replace(&mut self.input.is_paused, !wants_input) && wants_input
             || !self.output.is_empty() && !self.may_delay_output()
             || self.is_finished()
-    }
-
-    /// Follows a change of the user. Closes the connection if the user may not have all its subscriptions or be a monitor.
-    pub(super) fn renew_subscriptions(&mut self, shared: &mut Shared) {
-        let Some(user) = &self.session.user else { return };
-        let as_monitor = if self.session.monitor.is_some() { check_monitor(user) } else { Ok(()) };
-        let as_subscriber =
-            self.subscriber.set_user(&mut shared.pubsub, &shared.backend.audience, self.id, user);
-        if let Err(error) = as_monitor.and(as_subscriber) {
-            self.close(Some(error));
-        }
     }
 
     /// Closes the connection if its client has been silent since the error, and so may be waiting for more replies. Any

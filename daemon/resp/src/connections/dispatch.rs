@@ -17,6 +17,7 @@ mod running;
 mod runs;
 mod transaction;
 mod turn;
+mod users;
 
 use std::mem::take;
 use std::sync::Arc;
