@@ -163,7 +163,8 @@ impl Client {
         Ok(self.txn(Txn::new().then(Op::put_with_ttl(key, value, ttl))).await?.at)
     }
 
-    /// Compare-and-swap: like [`put`](Self::put) if the key matches the expectation. Otherwise returns its current value.
+    /// Compare-and-swap: like [`put`](Self::put) if the key matches the expectation. Otherwise returns its current value,
+    /// so it needs the rights to read and to write.
     pub async fn cas(
         &self,
         key: impl AsRef<[u8]>,
@@ -216,7 +217,7 @@ impl Client {
     }
 
     /// Adds to a counter and returns its new value. A counter is a signed 64-bit integer in decimal. An absent key counts
-    /// as 0, and an expiry is kept.
+    /// as 0, and an expiry is kept. It needs the rights to read and to write.
     ///
     /// # Errors
     /// [`ClientError::NotANumber`] and [`ClientError::Overflow`], besides the errors common to all calls.
@@ -229,7 +230,8 @@ impl Client {
 
     /// Runs a transaction. A condition that does not hold is not an error: see [`TxnOutcome::succeeded`].
     ///
-    /// A transaction across partitions locks its keys, so it needs the right to write even if it only reads.
+    /// A transaction across partitions locks its keys, so it needs the right to write even if it only reads. A counter,
+    /// or a condition on a value, needs the right to read.
     ///
     /// # Errors
     /// Besides the errors common to all calls: [`ClientError::Invalid`] or [`ClientError::TooLarge`] if the transaction
