@@ -206,9 +206,6 @@ fn apply(
     }
     editor.confirm(CATCHES_UP);
     say(&description);
-    if let (old, Some(new)) = &grants {
-        leftovers::warn(name, old.as_ref(), new, &caches::rules(&view), context);
-    }
     if !has_logins {
         say(
             "warning: this daemon has no Redis port that asks for a password. Passwords apply only where `resp_users` or a \
@@ -224,6 +221,10 @@ fn apply(
             say("its password is the token on standard output. Keep it, since it cannot be shown again");
         }
         output::line(&token)?;
+    }
+    // This may wait for an unavailable partition, so the token is printed first.
+    if let (old, Some(new)) = &grants {
+        leftovers::warn(name, old.as_ref(), new, &caches::rules(&view), context);
     }
     Ok(Exit::Done)
 }
