@@ -127,6 +127,7 @@ pub(crate) fn a_level_that_the_operator_holds(seed: u64, mutations: Mutations) -
 #[cfg(test)]
 mod tests {
     use haystack_core::node::Unready;
+    use haystack_wire::message::shared::{User, UserEntry};
 
     use super::*;
     use crate::lab::administer;
@@ -159,6 +160,25 @@ mod tests {
             sim.require(10 * SECONDS, "both nodes are ready", |world| have_readiness(world, Ok(()))).unwrap();
             assert!(requests.take(), "the nodes have asked for the oldest level");
             requests.require_none(&mut sim, DELAY_NANOS * 3 / 2, "without a member").unwrap();
+        }
+    }
+
+    #[test]
+    fn no_user_is_suspended_while_a_member_could_not_decode_that() {
+        let (mut sim, _) = start_upgrade(1, Mutations::none()).unwrap();
+        // The change must reach a coordinator that has the level itself.
+        sim.world.kill(2);
+        sim.pass(2 * SECONDS).unwrap();
+        for is_suspended in [true, false] {
+            let user = User {
+                name: "shop".to_owned(),
+                hashes: vec!["1".to_owned()],
+                is_suspended,
+                ..User::default()
+            };
+            let new = Some(UserEntry { user, replaces: None });
+            let change = Change::User { name: "shop".to_owned(), expected: None, new };
+            assert_eq!(await_verdict(&mut sim, AdminTarget::Any, change).unwrap(), Some(!is_suspended));
         }
     }
 

@@ -1,5 +1,6 @@
 //! Native clients with limited keys, on an encrypted cluster of three nodes and two partitions.
 
+mod admin;
 mod requests;
 mod sessions;
 
@@ -7,8 +8,8 @@ use haystack_wire::codec::{Encode, encode_whole};
 use haystack_wire::grant::{Denial, Grant};
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId, SessionId};
 use haystack_wire::keys::{UserKey, new_cluster_key};
-use haystack_wire::message::client::{Command, Outcome, Write};
-use haystack_wire::message::data::{Pattern, Response};
+use haystack_wire::message::client::{Command, Expect, Outcome, Write};
+use haystack_wire::message::data::{Action, Call, Condition, Pattern, Response, Test, Transaction};
 use haystack_wire::message::query::Query;
 use haystack_wire::message::query::Watch;
 use haystack_wire::message::shared::{Change, User, UserEntry};
@@ -271,6 +272,52 @@ fn revoking_a_key_or_shrinking_its_grant_ends_a_waiting_watch_and_spares_other_u
     }
     lab.connect(&other, follower);
     assert_matches!(lab.ask(&key, RequestBody::Get { key: key.clone(), stale: false }), Outcome::Read { .. });
+}
+
+#[test]
+fn a_suspended_users_key_is_refused_until_the_user_is_resumed() {
+    let mut lab = Lab::start();
+    let file = lab.add_user("shop", "read,db=5", &[]);
+    lab.connect(&file, 1);
+    for is_suspended in [true, false] {
+        let expected = lab.sim.node(0).shared().entry("shop").cloned();
+        let new = expected.clone().map(|old| UserEntry { user: User { is_suspended, ..old.user }, ..old });
+        lab.configure(Change::User { name: "shop".to_owned(), expected, new });
+        assert!(lab.turn().is_empty() && lab.link.is_none(), "the link is still open");
+        assert_eq!(lab.try_connect(&file, 1), !is_suspended);
+    }
+}
+
+#[test]
+fn a_key_that_may_only_write_can_neither_compare_nor_count() {
+    let mut lab = Lab::start();
+    let key = stored(5, "k");
+    let files = [lab.add_user("sensor", "write,db=5", &[]), lab.shared_key("w")];
+    let refusals =
+        [denied(Denial::Rights(Rights { read: true, ..Rights::NONE })), Outcome::Refused(Refusal::Forbidden)];
+    for (file, refusal) in files.iter().zip(refusals) {
+        for at in lab.entrances(&key) {
+            lab.connect(file, at);
+            lab.put(&key, SECRET);
+            let session = lab.open(&key);
+            let execute = |transaction| {
+                command(&Call::Execute { session, seq: 1, ack_below: 1, transaction, remote: Vec::new() })
+            };
+            let delete_if = |test| {
+                let conditions = vec![Condition { key: key.clone(), test }];
+                execute(Transaction { conditions, ..Transaction::single(key.clone(), Action::Delete) })
+            };
+            let write = Write::Cas { key: key.clone(), expect: Expect::Absent, value: "x".into() };
+            let bodies = [
+                command(&Command::Write { session, seq: 1, ack_below: 1, write }),
+                execute(Transaction::single(key.clone(), Action::Increment(0))),
+                delete_if(Test::Value("guess".into())),
+                delete_if(Test::AtLeast(1)),
+                delete_if(Test::AtMost(1)),
+            ];
+            assert_eq!(lab.ask_all(&key, &bodies), vec![refusal.clone(); bodies.len()]);
+        }
+    }
 }
 
 #[test]

@@ -135,6 +135,57 @@ fn databases_and_keys_survive_a_restore() {
 }
 
 #[test]
+fn a_suspended_user_stays_out_across_a_change_of_rights_and_resumes_with_its_password() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path());
+    let cluster = &store.cluster;
+    let token = cluster.ask(&["user", "add", "shop", "--db", "5"])["token"].as_str().unwrap().to_owned();
+    let log_in = || store.raw(0).ask(&["AUTH", "shop", &token]);
+    let mut open = store.raw(0);
+    assert_eq!(open.pipeline(&format!("AUTH shop {token}; SELECT 5; SET cart full")), "+OK; +OK; +OK");
+
+    cluster.order(&["user", "suspend", "shop"]);
+    assert!(open.next().unwrap().line.contains("suspended") && open.next().is_none());
+    cluster.order(&["user", "rights", "shop", "--rights", "read"]);
+    assert!(log_in().starts_with("-WRONGPASS"));
+    assert_eq!(cluster.ask(&["user", "list"])["users"][1]["suspended"], true);
+    assert!(cluster.order(&["user", "list"]).contains("read (suspended)"));
+
+    cluster.order(&["user", "resume", "shop"]);
+    assert_eq!(store.raw(0).pipeline(&format!("AUTH shop {token}; SELECT 5; GET cart")), "+OK; +OK; $4 full");
+    let events = cluster.order(&["events"]);
+    assert!(events.contains("user suspend shop") && events.contains("user resume shop"), "{events}");
+}
+
+#[test]
+fn a_grant_that_inherits_keys_or_a_cache_rule_is_warned_of() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path());
+    let order = |line: &str| store.cluster.order(&Vec::from_iter(line.split(' ')));
+    assert!(!order("user add old --db 5").contains("warning"));
+    for line in ["put --db 5 session/1 secret", "cache add --db 5", "user remove old"] {
+        order(line);
+    }
+    for (line, has_keys, has_rule) in [
+        ("user add new --db 5", true, true),
+        ("user rights new --rights read", false, false),
+        ("user add web --prefix web/", false, true),
+        ("user add other --db 0,6", false, false),
+        ("user rights other --db 5,6", true, true),
+        ("user add operator", false, false),
+    ] {
+        let said = order(line);
+        let warnings =
+            ["database 5 already has keys", "database 5 is already a cache"].map(|it| said.contains(it));
+        assert_eq!(warnings, [has_keys, has_rule], "{line}: {said}");
+    }
+    for line in ["delete --db 5 --prefix= --yes", "cache remove --db 5"] {
+        order(line);
+    }
+    assert!(!order("user add next --db 5").contains("warning"));
+}
+
+#[test]
 fn giving_a_key_to_a_user_of_the_hosts_files_says_that_they_no_longer_apply() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path());

@@ -14,7 +14,6 @@ use haystack_wire::message::download::Token;
 use haystack_wire::message::envelope::{CommitOptions, Envelope};
 use haystack_wire::message::fetch::{Fetch, Hold};
 use haystack_wire::message::flush::Flush;
-use haystack_wire::message::inspection::Question;
 use haystack_wire::message::large::{Expected, LargeCall, Part, Piece, Share, Step, Target};
 use haystack_wire::message::patch::Patch;
 use haystack_wire::message::query::List;
@@ -205,7 +204,7 @@ fn samples(key: &Bytes, partition: &Partition, session: SessionId) -> Samples {
 }
 
 /// The tags that a type's decoder knows.
-fn tags<T: Decode>(name: &'static str) -> impl Iterator<Item = u8> {
+pub(super) fn tags<T: Decode>(name: &'static str) -> impl Iterator<Item = u8> {
     (0..=u8::MAX).filter(move |tag| {
         decode_whole::<T>(&vec![*tag].into(), "").err() != Some(DecodeError::Invalid(name))
     })
@@ -341,33 +340,6 @@ fn listings_and_watches_of_a_granted_prefix_omit_the_other_keys_that_it_matches(
                 assert_eq!(listed, expected);
             }
         }
-    }
-}
-
-#[test]
-fn a_confined_administrator_can_neither_inspect_nor_change_the_cluster() {
-    let (mut lab, marked, file) = start_with_marked_data();
-    lab.connect(&file, 0);
-    let group = lab.partition(&marked[0]).group;
-    for question in [Question::Requests, Question::Sizes { group, after: None }] {
-        let replies = lab.exchange(&ClientMessage::Inspect {
-            id: 1,
-            node: lab.sim.node(0).id(),
-            question: question.into(),
-        });
-        assert_matches!(&replies[..], [ServerMessage::Inspected { findings, .. }] if **findings == Findings::Forbidden);
-    }
-    let change = Box::new(lab.change("shop", Grant::unrestricted(), None));
-    for message in [
-        ClientMessage::ReadConfig { id: 1 },
-        ClientMessage::ReadActions { id: 1, from: 0 },
-        ClientMessage::Configure { id: 1, change },
-        ClientMessage::Admin { id: 1, request: AdminRequest::AbandonOldData },
-    ] {
-        assert_matches!(
-            lab.exchange(&message)[..],
-            [ServerMessage::Admin { reply: AdminReply::Refused(_), .. }]
-        );
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! A new command fails [`every_command_has_a_template`] until it is listed here.
 
+mod neighbors;
+
 use super::*;
 use crate::scenario::MILLIS;
 
@@ -59,6 +61,13 @@ const OTHERS: &str = "\
 const OF_CONNECTIONS: &str = "\
     auth; hello; quit; reset; multi; exec; discard; subscribe; psubscribe; ssubscribe; unsubscribe; punsubscribe; sunsubscribe";
 
+/// The commands of [`ON_KEYS`] that need no right to read. Their replies have at most lengths, and counts of what has changed.
+const BLIND: &str = "\
+    setrange; append; setex; psetex; setnx; mset; msetnx; msetex; expire; pexpire; expireat; pexpireat; persist; del; unlink;
+    hset; hmset; hsetnx; hdel; hsetex; hexpire; hpexpire; hexpireat; hpexpireat; hpersist; lpush; rpush; lpushx; rpushx; lset;
+    lrem; ltrim; sadd; srem; smove; zadd; zrem; zremrangebyrank; zremrangebyscore; zremrangebylex; geoadd; xadd; xgroup; xack;
+    xdel; xsetid; xtrim; pfadd; eval; eval_ro; evalsha; evalsha_ro; fcall; fcall_ro; watch";
+
 /// Creates a key of each type.
 const FILL: &str = "\
     set @v SECRET; set @n 7; hset @h f SECRET; rpush @l SECRET; sadd @s SECRET; zadd @z 1 SECRET; geoadd @g 1 1 SECRET;
@@ -87,11 +96,11 @@ struct Marked {
 }
 
 impl Marked {
-    /// Starts a cluster with marked keys in databases 0 and 3, outside the prefix `own:` of the user `web`. The user `shop` has
-    /// only database 5. Both have all rights.
+    /// Starts a cluster with marked keys in databases 0 and 3, outside the prefix `own:` of the user `web`. The users `shop`
+    /// and `payroll` have only database 5 and 6. All have all rights.
     fn start() -> Self {
         let store = Settings { partitions: 2, is_durable: false, ..Settings::default() }.start();
-        let users = [("root", ""), ("shop", ",db=5"), ("web", " own:")];
+        let users = [("root", ""), ("shop", ",db=5"), ("payroll", ",db=6"), ("web", " own:")];
         store.set_users(&users.map(|(name, keys)| user(name, &format!("read,write,admin{keys}"))));
         let mut root = store.login("root");
         let hash = root.call(&["SCRIPT", "LOAD", "return 1 -- SECRET"]).body;
@@ -215,6 +224,22 @@ fn every_command_is_refused_for_each_key_outside_the_prefix() {
     let marked = Marked::start();
     let commands = Vec::from_iter(listed(ON_KEYS).flat_map(with_one_foreign_key));
     marked.assert_refused(&mut marked.login("web", "v"), &commands, 0);
+}
+
+#[test]
+fn no_command_returns_or_compares_a_value_for_a_user_that_may_only_write() {
+    let marked = Marked::start();
+    marked.store.set_users(&[user("sensor", "write")]);
+    let sensor = &mut marked.login("sensor", "v");
+    let options = listed("set @v a ifeq b; zadd @z incr 0 a; zadd @z xx gt ch 1 a; zadd @z lt 1 a");
+    let is_blind = |command: &String| listed(BLIND).any(|name| command.split(' ').next() == Some(name));
+    let (blind, mut reading): (Vec<_>, Vec<_>) =
+        listed(ON_KEYS).map(|it| it.replace('@', "")).partition(is_blind);
+    reading.extend(options.map(|it| it.replace('@', "")));
+    marked.assert_refused(sensor, &reading, 0);
+    for (command, reply) in marked.run(sensor, blind.into_iter()) {
+        assert!(!reply.starts_with("-NOPERM") && !reply.contains(MARK), "{command}: {reply}");
+    }
 }
 
 #[test]
