@@ -16,7 +16,7 @@ use crate::keys::Rights;
 const DATABASE_WORD: &str = "db=";
 
 /// A set of databases. The default is all of them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Databases(pub(crate) u16);
 
@@ -66,6 +66,11 @@ impl Databases {
     /// The set of one database.
     pub const fn only(database: Database) -> Self {
         Self(1 << database.number())
+    }
+
+    /// Whether the sets have a database in common.
+    pub const fn overlaps(self, other: Self) -> bool {
+        self.0 & other.0 != 0
     }
 
     /// Whether the set has this database.
@@ -153,6 +158,11 @@ impl Grant {
     /// Whether some database or name lies outside the grant.
     pub fn is_confined(&self) -> bool {
         self.databases != Databases::ALL || !self.has_all_names()
+    }
+
+    /// Whether the user may flush. A flush deletes only the keys of the grant, so it needs `admin` only if those are all keys.
+    pub fn may_flush(&self) -> bool {
+        self.rights.write && (self.rights.admin || self.is_confined())
     }
 
     /// Whether one of the prefixes covers a name.

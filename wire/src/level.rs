@@ -58,6 +58,10 @@ levels! {
         /// Function libraries and loaded scripts are stored with their database, and every change of libraries writes the
         /// stamps by which a call proves that its code is current.
         DatabaseCode,
+        /// Messages of pub/sub name their publishers' databases, and counts of subscriptions those of their subscribers.
+        ConfinedChannels,
+        /// A user can be [suspended](crate::message::shared::User::is_suspended).
+        SuspendedUsers,
     }
 }
 

@@ -16,9 +16,9 @@ use super::clients::{Acknowledgement, Client};
 use super::cluster::Knowledge;
 use super::config::Port;
 use super::failover::Listener;
-use super::login::{Login, Logins};
+use super::login::Login;
 use super::memory::{Intake, Memory};
-use super::monitor::{Transcript, check_monitor};
+use super::monitor::Transcript;
 use super::pipeline::{Arrival, Flights, Input, KEPT_BYTES, Life, Output, Request, Run, Stage};
 use super::pubsub::Subscriber;
 use super::resends::{Trace, UncertainWrites};
@@ -303,20 +303,6 @@ impl Connection {
         }
     }
 
-    pub(super) fn renew_user(&mut self, logins: &Logins) {
-        let Some(users) = logins.users() else { return };
-        let Some(old) = self.session.user.take() else { return };
-        self.session.user = users.renew(&old);
-        match &self.session.user {
-            None => self.close(Some(Reply::error("NOAUTH the token of this connection has been revoked"))),
-            Some(new) if new.grant != old.grant => {
-                self.session.abort_transaction();
-                self.check_subscriptions();
-            }
-            Some(_) => {}
-        }
-    }
-
     pub(super) fn is_finished(&self) -> bool {
         match self.life.stage {
             Stage::Open | Stage::Ended | Stage::Closing(Some(_)) => false,
@@ -390,15 +376,6 @@ impl Connection {
         std::mem::replace(&mut self.input.is_paused, !wants_input) && wants_input
             || !self.output.is_empty() && !self.may_delay_output()
             || self.is_finished()
-    }
-
-    /// Closes the connection if its user has changed, and may not have all its subscriptions or be a monitor.
-    pub(super) fn check_subscriptions(&mut self) {
-        let Some(user) = &self.session.user else { return };
-        let as_monitor = if self.session.monitor.is_some() { check_monitor(user) } else { Ok(()) };
-        if let Err(error) = as_monitor.and_then(|()| self.subscriber.check_user(user)) {
-            self.close(Some(error));
-        }
     }
 
     /// Closes the connection if its client has been silent since the error, and so may be waiting for more replies. Any

@@ -17,6 +17,7 @@ mod running;
 mod runs;
 mod transaction;
 mod turn;
+mod users;
 
 use std::mem::take;
 use std::sync::Arc;
@@ -110,7 +111,7 @@ impl Connection {
             },
             Kind::Alone(alone @ (Alone::Auth | Alone::Hello)) => {
                 if let Some(reply) = self.log_in(shared, alone, words)? {
-                    self.check_subscriptions();
+                    self.renew_subscriptions(shared);
                     return Ok(Some(reply));
                 }
                 self.input.held = Some(Request::resumed(take(words), position));

@@ -20,6 +20,10 @@ pub(crate) enum UserCommand {
     Revoke(Revoke),
     /// Replace a user's rights, databases and prefixes, also for its open connections
     Rights(Grant),
+    /// Close a user's connections, and refuse its passwords and its key until `user resume`
+    Suspend(Named),
+    /// Let a suspended user log in again, with the passwords, key and rights that it has
+    Resume(Named),
     /// Remove a user, even one that the hosts' files define, and close its connections
     Remove(Named),
     /// Forget all that these commands have set for a user, so that the hosts' files decide again
@@ -43,11 +47,10 @@ pub(crate) struct Named {
 pub(crate) struct Add {
     #[structopt(flatten)]
     pub(crate) user: Named,
-    /// Any of read, write and admin, with commas. admin adds SCRIPT FLUSH and, with write, FLUSHDB
+    /// Any of read, write and admin, with commas. Without --db or --prefix, FLUSHDB needs admin
     #[structopt(long, value_name = "RIGHTS", default_value = "read,write", parse(try_from_str = Rights::from_words))]
     pub(crate) rights: Rights,
-    /// Allow only these databases, such as 5 or 1,2. As in Redis, all databases share the channels, which only --prefix
-    /// separates
+    /// Allow only these databases, such as 5 or 1,2, and their channels
     #[structopt(long, value_name = "LIST", default_value = "all")]
     pub(crate) db: Databases,
     /// Allow only the keys that begin with this text; may be repeated [default: all keys]
