@@ -132,6 +132,12 @@ impl Marked {
         let is_marked =
             |key: &[u8]| !key.starts_with(b"{haystack.db05") && !key.windows(4).any(|it| it == b"own:");
         self.store.pass(100 * MILLIS);
+        self.store.until("all replicas to apply the same entries", || {
+            self.store.inspect(|world| {
+                let progress = Vec::from_iter(world.stores().map(|store| (store.slots(), store.applied())));
+                progress.iter().all(|own| progress.iter().all(|other| own.0 != other.0 || own.1 == other.1))
+            })
+        });
         self.store.inspect(|world| {
             let pairs = world.stores().flat_map(|store| store.keys().scan(None, usize::MAX).0);
             let marked =
