@@ -40,6 +40,7 @@ mod writer;
 pub use collections::reader;
 pub use fate::{Fate, Settled};
 pub use functions::previous::{delete_libraries, has_libraries, libraries_remedy, stamp_restored_libraries};
+pub use haystack_commands::functions::Owner as LibraryOwner;
 use haystack_console::{clock, context, cue, failure, meter, output, signals};
 use haystack_status::units;
 pub use writer::unacked::{JOBS_RETURN, holds_unacked};

@@ -183,6 +183,13 @@ fn a_grant_that_inherits_keys_or_a_cache_rule_is_warned_of() {
         order(line);
     }
     assert!(!order("user add next --db 5").contains("warning"));
+
+    let former = store.cluster.ask(&["user", "add", "former", "--db", "7"]);
+    let mut redis = store.raw(0);
+    assert_eq!(redis.ask(&["AUTH", "former", former["token"].as_str().unwrap()]), "+OK");
+    let source = "#!lua name=l\nredis.register_function('f', function() return 1 end)";
+    assert_eq!(redis.ask(&["FUNCTION", "LOAD", source]), "$1 l");
+    assert!(order("user add heir --db 7").contains("database 7 already has function libraries"));
 }
 
 #[test]

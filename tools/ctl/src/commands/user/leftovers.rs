@@ -1,6 +1,9 @@
-//! Warns of the keys and cache rules that a grant finds in place, since they may be a former user's.
+//! Warns of the keys, function libraries and cache rules that a grant finds in place, since they may be a former user's.
+
+use std::collections::BTreeSet;
 
 use haystack_client::ListOptions;
+use haystack_copy::LibraryOwner;
 use haystack_wire::grant::Grant;
 use haystack_wire::message::caches::{CacheRules, Scope};
 
@@ -24,7 +27,7 @@ pub(super) fn warn(name: &str, old: Option<&Grant>, new: &Grant, rules: &CacheRu
         }
     }
     // Users can be changed during an outage too, so a failure is only reported.
-    if let Err(failure) = warn_of_keys(name, &scopes, context) {
+    if let Err(failure) = warn_of_keys(name, new, &scopes, context) {
         say(&format!("warning: cannot tell whether {name} finds keys of a former user: {}", failure.message));
     }
 }
@@ -43,7 +46,7 @@ fn gained_scopes(old: Option<&Grant>, new: &Grant) -> Vec<Scope> {
     new.databases.iter().filter(|_| new.is_confined()).flat_map(in_database).filter(is_gained).collect()
 }
 
-fn warn_of_keys(name: &str, scopes: &[Scope], context: &Context) -> Result<(), Failure> {
+fn warn_of_keys(name: &str, grant: &Grant, scopes: &[Scope], context: &Context) -> Result<(), Failure> {
     if scopes.is_empty() {
         return Ok(());
     }
@@ -56,6 +59,16 @@ fn warn_of_keys(name: &str, scopes: &[Scope], context: &Context) -> Result<(), F
                  with `haystackctl delete --db {} --prefix {:?}`",
                 scope.database.number(),
                 String::from_utf8_lossy(&scope.prefix)
+            ));
+        }
+    }
+    for database in BTreeSet::from_iter(scopes.iter().map(|scope| scope.database)) {
+        let libraries = client.get(LibraryOwner::of_loads(grant, database).key());
+        if libraries.map_err(|error| context.client_failure(&error, false))?.is_some() {
+            say(&format!(
+                "warning: database {} already has function libraries, which {name} can now read and call. If they are a \
+                 former user's, send FUNCTION FLUSH there as {name}",
+                database.number()
             ));
         }
     }
