@@ -203,6 +203,8 @@ pub struct Scope {
     /// The caller's name.
     user: String,
     grant: Grant,
+    /// Whether the caller has the right to flush, which narrowing its grant must not give it.
+    may_flush: bool,
     /// Whether the caller has the right to write.
     pub may_write: bool,
     /// Whether the script was called, or has declared itself, as read-only.
@@ -359,6 +361,7 @@ impl Scope {
             refusal: None,
             user: user.to_owned(),
             grant: grant.clone(),
+            may_flush: grant.may_flush(),
             may_write: grant.rights.write,
             is_read_only: false,
             reads: None,
@@ -465,7 +468,7 @@ impl Scope {
         op.channel().map_or(Ok(()), |channel| self.check_channel(channel))?;
         if op.writes() && !self.may_write
             || op.reads() && !self.grant.rights.read
-            || matches!(op, Op::Flush(_)) && !self.grant.may_flush()
+            || matches!(op, Op::Flush(_)) && !self.may_flush
         {
             return Err(Reply::error(format!(
                 "NOPERM this user has no permissions to run the '{}' command",

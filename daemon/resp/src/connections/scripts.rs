@@ -194,7 +194,7 @@ impl Scripts {
 
     /// Records a call that may flush in the audit trail.
     pub(super) fn audit(&mut self, session: &Session, call: &Call) {
-        let may_flush = session.user.as_ref().is_some_and(|user| user.rights.admin && user.rights.write);
+        let may_flush = session.user.as_ref().is_some_and(|user| user.may_flush());
         if may_flush && !call.scope.is_read_only && self.names_flush(call) {
             let caller = if call.binding.is_some() { "FCALL of a library" } else { "EVAL of a script" };
             session.record_action(&format!("{caller} that names FLUSHALL or FLUSHDB"));

@@ -122,7 +122,8 @@ impl Connection {
         self.flights.measure(shared.now);
         // A connection that closes starts nothing, but must answer an `EXEC` whose `MULTI` it has answered.
         let may_retry = self.life.is_serving() || self.session.exec.is_none();
-        if self.flights.first.take().is_some() && result.is_err() && !may_have_completed && may_retry {
+        let had_no_result = matches!(result, Err(_) | Ok(Done::Outdated(_)));
+        if self.flights.first.take().is_some() && had_no_result && !may_have_completed && may_retry {
             // Its failure may be due to its early start, so its commands get the usual attempts.
             self.awaited = None;
             self.arrival.is_writing = false;

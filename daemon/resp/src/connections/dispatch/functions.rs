@@ -174,6 +174,8 @@ impl Connection {
         let change = match functions::Request::parse(words)? {
             functions::Request::Flush => Change::Flush,
             functions::Request::Load { name, source, replaces } => {
+                // The code runs with its callers' right to read, and could pass on what it reads.
+                user.check_right(user.rights.read, "function|load")?;
                 let context = shared.context(&self.session);
                 let mut call = new_call(&self.session, context, Hash::of(&source), source.clone())?;
                 call.action = Action::ListFunctions;

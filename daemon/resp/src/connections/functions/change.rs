@@ -40,30 +40,60 @@ impl Load {
     }
 }
 
-/// The error for a `LOAD REPLACE` that would add a shared library, although it was probably meant for a database's.
-async fn misdirected(io: &Io, library: &Library) -> Result<Option<Reply>, Failure> {
+/// The error for a `LOAD REPLACE` that would add a shared library, although it was probably meant for another owner's.
+async fn misdirected(io: &Io, layers: &Layers, library: &Library) -> Result<Option<Reply>, Failure> {
+    let name = echoed(library.name());
+    let has_other = async |key: &Bytes| {
+        // An owner's damaged libraries must not stop the other users.
+        let registry = decode(read(io, key).await?.as_ref()).unwrap_or_default();
+        Ok::<_, Failure>(registry.library(library.name()).is_some_and(|own| own != library))
+    };
     for database in Database::all() {
-        let stored = read(io, &Owner::Database(database).key()).await?;
-        // A database's damaged libraries must not stop the other users.
-        let registry = decode(stored.as_ref()).unwrap_or_default();
-        if registry.library(library.name()).is_some_and(|own| own != library) {
+        if has_other(&Owner::Database(database).key()).await? {
             let number = database.number();
             return Ok(Some(Reply::error(format!(
-                "ERR database {number} has its own library '{}'; send SELECT {number} to replace that one, or omit \
-                 REPLACE to add a shared one for the other databases",
-                echoed(library.name())
+                "ERR database {number} has its own library '{name}'; send SELECT {number} to replace that one, or omit \
+                 REPLACE to add a shared one for the other databases"
+            ))));
+        }
+    }
+    for key in administered(io, layers).await? {
+        if has_other(&key).await? {
+            return Ok(Some(Reply::error(format!(
+                "ERR a confined user has its own library '{name}'; replace that one as that user, or omit REPLACE to \
+                 add a shared one for the other users"
             ))));
         }
     }
     Ok(None)
 }
 
+/// Deletes a library of one owner, even if other owners have one of its name.
+fn delete(name: &[u8], registries: &mut [Edited], layers: &Layers, may_repeat: bool) -> Result<Reply, Reply> {
+    let first = registries.iter().position(|it| it.registry.library(name).is_some());
+    let targets = match first {
+        None if may_repeat => return Ok(OK),
+        None => return Err(Reply::error("ERR Library not found")),
+        // A library that is moving to its database is in both of a confined user's registries.
+        Some(_) if layers.grant.is_confined() => &mut registries[..],
+        // Each repetition would otherwise delete the library of one more owner.
+        Some(_) if may_repeat => &mut registries[layers.home()..=layers.home()],
+        Some(at) => &mut registries[at..=at],
+    };
+    targets.iter_mut().for_each(|it| it.is_changed = it.registry.remove(name));
+    if targets.iter().any(|it| it.is_changed) {
+        Ok(OK)
+    } else {
+        Err(Reply::error("ERR only confined users have this library; delete it on the `resp` port"))
+    }
+}
+
 impl Change {
-    /// Changes a user's registries, of which `home` takes a new library, and returns the reply.
+    /// Changes a user's registries, and returns the reply.
     ///
     /// A cluster client sends each change to every primary, and expects all to succeed. On its port, it is therefore no
     /// error if the change is in effect already.
-    fn apply(&self, registries: &mut [Edited], home: usize, port: Port) -> Result<Reply, Reply> {
+    fn apply(&self, registries: &mut [Edited], layers: &Layers, port: Port) -> Result<Reply, Reply> {
         let may_repeat = port == Port::Cluster;
         match self {
             Self::Load(Load { name, source, replaces }, library) => {
@@ -72,23 +102,14 @@ impl Change {
                 if old.is_some_and(|(_, old)| !replaces && (!may_repeat || old.source() != source)) {
                     return Err(Reply::error(format!("ERR Library '{}' already exists", echoed(name))));
                 }
-                let target = old.map_or(home, |(at, _)| at);
+                let target = old.map_or(layers.home(), |(at, _)| at);
                 let library = library.clone()?;
                 // A function in an earlier registry would hide the new one.
                 registries[..target].iter().try_for_each(|it| it.registry.check_names(&library))?;
                 registries[target].is_changed = registries[target].registry.insert(library)?;
                 Ok(Reply::Bulk(name.clone()))
             }
-            Self::Delete(name) => {
-                // Deleting a database's library must not delete a shared one of its name too.
-                let found = registries.iter_mut().find_map(|it| it.registry.remove(name).then_some(it));
-                match found {
-                    Some(registry) => registry.is_changed = true,
-                    None if may_repeat => {}
-                    None => return Err(Reply::error("ERR Library not found")),
-                }
-                Ok(OK)
-            }
+            Self::Delete(name) => delete(name, registries, layers, may_repeat),
             Self::Flush => Ok(OK),
         }
     }
@@ -101,7 +122,9 @@ impl Change {
     async fn read_registries(&self, io: &Io, layers: &Layers) -> Result<Vec<Edited>, Failure> {
         let mut keys = layers.own().to_vec();
         if !matches!(self, Self::Load(..)) {
-            keys.extend(administered(io, layers).await?);
+            // The libraries that a user has kept from 0.7.0 are stored in database 0, but may serve another.
+            let further = administered(io, layers).await?;
+            keys.extend(further.into_iter().filter(|key| Owner::database_of(key).is_some()));
         }
         let mut registries = Vec::new();
         for key in &keys {
@@ -119,11 +142,11 @@ impl Change {
             if let Self::Load(Load { name, replaces: true, .. }, Ok(library)) = &self
                 && !layers.grant.is_confined()
                 && registries.iter().all(|it| it.registry.library(name).is_none())
-                && let Some(error) = misdirected(&io, library).await?
+                && let Some(error) = misdirected(&io, &layers, library).await?
             {
                 return Ok(error);
             }
-            let reply = self.apply(&mut registries, layers.home(), port).unwrap_or_else(|error| error);
+            let reply = self.apply(&mut registries, &layers, port).unwrap_or_else(|error| error);
             if commit(&io, &registries).await? {
                 previous::outlast_copies(&io, layers.level).await;
                 return Ok(reply);

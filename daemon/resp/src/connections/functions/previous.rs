@@ -38,20 +38,36 @@ pub(super) async fn migrate(io: &Io, layers: &Layers) {
 
 async fn try_to_migrate(io: &Io, layers: &Layers) -> Result<(), Failure> {
     let mut old = Edited::read(io, &layers.keys[0]).await?;
-    let mut moved = old.registry.libraries().to_vec();
+    if old.registry.libraries().is_empty() {
+        return Ok(());
+    }
+    let mut targets = Vec::new();
     for database in layers.grant.databases.iter() {
-        let mut target = Edited::read(io, &Owner::of_loads(&layers.grant, database).key()).await?;
-        let mut is_changed = false;
-        moved.retain(|library| match target.registry.library(library.name()) {
-            Some(existing) => existing == library,
-            None => target.registry.insert(library.clone()).inspect(|_| is_changed = true).is_ok(),
-        });
-        target.is_changed = is_changed;
+        targets.push(Edited::read(io, &Owner::of_loads(&layers.grant, database).key()).await?);
+    }
+    let mut moved = Vec::new();
+    for library in old.registry.libraries() {
+        // A library moves to all databases or to none. A copy that stayed hidden would return when the user deletes the original.
+        let with_library = |target: &Edited| {
+            let mut registry = target.registry.clone();
+            let is_free = registry.library(library.name()).is_none_or(|existing| existing == library);
+            (is_free && registry.insert(library.clone()).is_ok()).then_some(registry)
+        };
+        if let Some(registries) = targets.iter().map(with_library).collect::<Option<Vec<_>>>() {
+            for (target, registry) in targets.iter_mut().zip(registries) {
+                target.is_changed |= target.registry.library(library.name()).is_none();
+                target.registry = registry;
+            }
+            moved.push(library.clone());
+        }
+    }
+    let last = targets.pop();
+    for target in &targets {
         // This tests the old registry too, so it cannot bring back a library that the user has just deleted.
-        if !commit(io, [&old, &target]).await? {
+        if !commit(io, [&old, target]).await? {
             return Ok(());
         }
     }
     moved.iter().for_each(|library| old.is_changed |= old.registry.remove(library.name()));
-    commit(io, [&old]).await.map(drop)
+    commit(io, last.iter().chain([&old])).await.map(drop)
 }

@@ -254,6 +254,30 @@ fn unconfined_users_share_libraries_across_databases_but_a_databases_function_st
 }
 
 #[test]
+fn a_databases_function_gives_its_caller_and_its_author_no_further_right() {
+    let store = Settings::single(1).start();
+    let users = [("shop", "read,write,db=1"), ("feed", "write,db=1"), ("plain", "read,write")];
+    store.set_users(&users.map(|(name, grants)| user(name, grants)));
+    let [shop, feed, plain] = &mut users.map(|(name, _)| store.login(name));
+    [&mut *shop, feed, plain].into_iter().for_each(|redis| check(redis, "SELECT 1", "+OK"));
+    replace(shop, "l", "f", "return redis.call('FLUSHDB')");
+    assert!(ask(plain, "FCALL f 0").starts_with("-NOPERM"));
+    check(shop, "FCALL f 0", "+OK");
+    assert!(feed.ask(&["FUNCTION", "LOAD", "REPLACE", &source("l", "f", "return 1")]).starts_with("-NOPERM"));
+}
+
+#[test]
+fn a_deployment_that_a_prefixs_library_would_hide_is_refused() {
+    let store = Settings::single(1).start();
+    let users = [("root", "read,write,admin"), ("web", "read,write own:")];
+    store.set_users(&users.map(|(name, grants)| user(name, grants)));
+    let [root, web] = &mut users.map(|(name, _)| store.login(name));
+    replace(web, "l", "f", "return 1");
+    let reply = root.ask(&["FUNCTION", "LOAD", "REPLACE", &source("l", "f", "return 2")]);
+    assert!(reply.starts_with("-ERR a confined user has its own library 'l'"), "{reply}");
+}
+
+#[test]
 fn loaded_scripts_belong_to_their_database_and_its_oldest_are_forgotten() {
     let store = Settings { is_durable: true, ..Settings::single(4) }.start();
     let [root, shop, jobs, staging] = &mut applications(&store);
