@@ -70,18 +70,24 @@ async fn misdirected(io: &Io, layers: &Layers, library: &Library) -> Result<Opti
 
 /// Deletes a library of one owner, even if other owners have one of its name.
 fn delete(name: &[u8], registries: &mut [Edited], layers: &Layers, may_repeat: bool) -> Result<Reply, Reply> {
-    let first = registries.iter().position(|it| it.registry.library(name).is_some());
-    let targets = match first {
-        None if may_repeat => return Ok(OK),
-        None => return Err(Reply::error("ERR Library not found")),
-        // A library that is moving to its database is in both of a confined user's registries.
-        Some(_) if layers.grant.is_confined() => &mut registries[..],
-        // Each repetition would otherwise delete the library of one more owner.
-        Some(_) if may_repeat => &mut registries[layers.home()..=layers.home()],
-        Some(at) => &mut registries[at..=at],
+    let found = |(at, it): (usize, &Edited)| Some((at, it.registry.library(name)?.clone()));
+    let Some((at, library)) = registries.iter().enumerate().find_map(found) else {
+        return if may_repeat { Ok(OK) } else { Err(Reply::error("ERR Library not found")) };
     };
-    targets.iter_mut().for_each(|it| it.is_changed = it.registry.remove(name));
-    if targets.iter().any(|it| it.is_changed) {
+    let targets = if layers.grant.is_confined() {
+        // A library that is moving to its database is in both of the user's registries.
+        let is_copy = |it: &&mut Edited| it.registry.library(name) == Some(&library);
+        Vec::from_iter(registries.iter_mut().filter(is_copy))
+    } else {
+        // Each repetition would otherwise delete the library of one more owner.
+        vec![&mut registries[if may_repeat { layers.home() } else { at }]]
+    };
+    let mut is_deleted = false;
+    for target in targets {
+        target.is_changed = target.registry.remove(name);
+        is_deleted |= target.is_changed;
+    }
+    if is_deleted {
         Ok(OK)
     } else {
         Err(Reply::error("ERR only confined users have this library; delete it on the `resp` port"))
