@@ -203,8 +203,8 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
         }
     }
 
-    /// The write of a registry merged with the stored one, on the condition that this is still the same. If they cannot be
-    /// merged, it comes with its outcome.
+    /// The write of a registry merged with the stored one, on the condition that this is still the same. If it is needless
+    /// or impossible, it comes with its outcome.
     fn merge_registry(&mut self, mut record: Record) -> (Flight<'a>, Option<Outcome>) {
         let condition = match self.strings.pipe.connection().get(&record.key) {
             // A key without the right to read may still write.
@@ -212,8 +212,12 @@ impl<'a, P: Pipe, W: Watcher> Loader<'a, P, W> {
             Err(error) => return (put(record), Some(Outcome::Failed(error))),
             Ok(None) => Test::Absent,
             Ok(Some(stored)) => match merge(&stored.value, &record.value) {
+                // Writing the same libraries again would only make the clients' concurrent changes start over.
+                Ok(value) if value == stored.value => {
+                    return (put(record), Some(Outcome::Written { existed: true }));
+                }
                 Ok(value) => {
-                    self.has_replaced_functions |= value != stored.value;
+                    self.has_replaced_functions = true;
                     record.value = value;
                     Test::Version(stored.version)
                 }
